@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Fails if files of one Rust crate import each other in a cycle.
 
-It reads the `use` declarations of the product, without those of tests. A module may use the names of the modules around it,
+It reads the `use` declarations of the product, without those of tests. A module may use the names of its ancestor modules,
 also those that they re-export.
 """
 

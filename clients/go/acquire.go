@@ -34,8 +34,8 @@ type Options struct {
 	// that is less.
 	TTL time.Duration
 
-	// Wait is how long to wait if the resource is held: 1 ms to [Forever]. Clients are served in FIFO order. After each
-	// 24 h, a client joins the end of the queue again. Default: no wait.
+	// Wait is how long to wait if the resource is held: 1 ms to [Forever]. Clients are served in FIFO order. A waiting
+	// client sends a new acquire every 24 h, which moves it to the back of the queue. Default: no wait.
 	Wait time.Duration
 
 	// Notice is the time that the work gets to stop: 1 ms to a third of the ttl. If renewals fail, the lease's context
@@ -43,13 +43,14 @@ type Options struct {
 	// tenth of the ttl.
 	Notice time.Duration
 
-	// MaxHold limits how long hung work can keep the lease: 1 ms or more. This long after the lease was returned, its
-	// context ends, and the client stops renewing it. The lease stays valid for the rest of its ttl. Default: no limit.
+	// MaxHold limits how long hung work can keep the lease: 1 ms or more. It counts from when Acquire returns. After this
+	// time, the lease's context ends, and the client stops renewing the lease. The lease stays valid for the rest of its
+	// ttl. Default: no limit.
 	MaxHold time.Duration
 
-	// HoldAtLeast keeps the resource locked until this long after the grant, so that a short job runs on only one of
-	// the hosts that start it. If set, both HoldAtLeast and LockDelay apply even after [Lease.Release]. It has the same
-	// range as LockDelay, and cannot be combined with Wait or Shared. Default: none.
+	// HoldAtLeast keeps the resource locked until this long after the grant. So if several hosts start the same short job,
+	// only one runs it. If set, both HoldAtLeast and LockDelay apply even after [Lease.Release]. It has the same range as
+	// LockDelay, and cannot be combined with Wait or Shared. Default: none.
 	HoldAtLeast time.Duration
 
 	// LockDelay keeps the resource locked for this long after the lease ends: 1 ms to 24 h, and at most the cluster's
@@ -112,8 +113,8 @@ func checkText(field, text string) error {
 // The client renews the lease until work has returned, even if ctx has ended.
 //
 // If work returns nil, Do releases the lease. After an error or a panic it abandons the lease, because a write to the
-// storage may still be in flight. It waits up to [Config.Timeout] for the cluster's response, and only logs a failure,
-// because the work is over.
+// storage may still be in flight. Do waits up to [Config.Timeout] for the cluster's response. If the release fails, Do
+// only logs the error, because the work is over.
 //
 // Do returns the error of [Client.Acquire] or of work. If the lease got a stop notice or was lost before work returned,
 // the work may be incomplete. Then the error matches [ErrLost], even if work returned nil, so a leader loop needs only
@@ -297,7 +298,7 @@ func (c *Client) claim(
 	return nil, err
 }
 
-// refresh renews a new lease that has less than half its ttl left, as after queueing or a slow response.
+// refresh renews a new lease that has less than half its ttl left, for example after queueing or a slow response.
 func (c *Client) refresh(ctx context.Context, lease *Lease, deadline time.Time) error {
 	for least := lease.ttl / 2; lease.validUntil.Remaining(clock.Now()) <= least; least = lease.noticePeriod {
 		renewed, err := run[renewResponse](ctx, c.cluster, &call{

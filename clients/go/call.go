@@ -26,7 +26,7 @@ type call struct {
 	deadline time.Time
 	// interval is the time between the attempts of an Acquire that waits in a queue, and 0 for other calls.
 	interval time.Duration
-	// after, if set, sends the first attempt to this node's successor in the ring.
+	// If after is set, the first attempt goes to the node that follows it in cluster.ring.
 	after *node
 	// mayRetry, if set, is called before each retry.
 	mayRetry func() bool

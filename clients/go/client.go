@@ -112,7 +112,7 @@ type cancellation struct {
 }
 
 // cancel ends a waiting or held claim. After the request timeout it keeps retrying until the claim must have expired.
-// The caller is counted in c.claims.
+// The caller must already be counted in c.claims, which Close waits for.
 func (c *Client) cancel(requestID []byte, ttl time.Duration, workStopped bool) *cancellation {
 	result := &cancellation{done: make(chan struct{})}
 	try := func(limit time.Duration) (hadEnded bool, err error) {

@@ -58,7 +58,7 @@ type cluster struct {
 	changed    chan struct{} // closed and replaced by update
 }
 
-// A name is a host and a port, with the nodes that its last successful lookup has found.
+// A name is a host and a port, with the nodes from its last successful DNS lookup.
 type name struct {
 	address     string
 	isLearned   bool // from a node's list of members
@@ -118,7 +118,8 @@ func (c *cluster) pick(previous *node) (*node, string) {
 	return c.ring[(slices.Index(c.ring, previous)+1)%len(c.ring)], c.id
 }
 
-// prefer records that n has answered in place of another node. The next survey looks for the leader.
+// prefer makes n the first node to try, because another node was slow or failed. It also schedules an early survey to
+// find the leader.
 func (c *cluster) prefer(n *node) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -226,7 +227,7 @@ func (c *cluster) confirm(count tally) (isFinal bool, failure *Error) {
 	if count.agreeing*2 > count.all {
 		wait = stragglerWait
 	}
-	// A cluster that is too small for the endpoints may be one node that was initialised by mistake.
+	// A cluster with far fewer members than there are endpoints may be a single node that was initialised by mistake.
 	isTooSmall := c.service == leaseService && !c.isPinned && count.silent*2 > count.all && count.members*2 < count.all
 	if isTooSmall || count.silent > 0 && time.Since(c.answeredAt) < min(wait, c.timeout/4) {
 		problem := "too few endpoints reported the " + c.service.group + " " + count.clusterID
@@ -276,8 +277,8 @@ func (c *cluster) countEndpoints() (count tally) {
 	return count
 }
 
-// update computes the ring and the conflict from the statuses, and wakes the calls in ready. A learned node is in the
-// ring only while it answers, because a firewall may hide it. The caller holds c.mu.
+// update recomputes c.ring and the cluster id conflict from the statuses, and wakes the calls that wait in ready. A
+// discovered node is in the ring only while it answers, because a firewall may block it. The caller holds c.mu.
 func (c *cluster) update() {
 	expected := c.id
 	c.ring, c.conflict = nil, nil

@@ -93,7 +93,7 @@ func TestEndpointsOfTwoClustersAreAnError(t *testing.T) {
 	id, other := acquire(t, own, resource, leasehold.Options{}).ClusterID(), startCluster(t, "")
 	for _, configured := range []string{"", id} {
 		client := connect(t, leasehold.Config{Endpoints: []string{endpoints()[0], other}, ClusterID: configured})
-		// A busy machine can delay one response for so long that the first call does not wait for it.
+		// Retry, because on a busy machine one endpoint can answer too late for the first call to see the conflict.
 		waitFor(t, "the conflict", func() bool {
 			_, err := client.Acquire(t.Context(), newResource(t), leasehold.Options{})
 			return reasonOf(err) == "OTHER_CLUSTER" && strings.Contains(err.Error(), id)

@@ -32,7 +32,8 @@ type Config struct {
 
 	// ClusterID is the id of the only cluster that the client may use, as "leasehold status" shows it. Default:
 	// LEASEHOLD_CLUSTER_ID, or else the cluster that answers at the endpoints. Without a configured id, the client
-	// switches to a new cluster if it holds no lease and every endpoint belongs to the new one, as after a restore.
+	// switches to a new cluster if it holds no lease and every endpoint belongs to the new one, for example after a
+	// restore.
 	ClusterID string
 
 	// Holder is a human-readable name for this client: at most 256 bytes. Default: "host/pid/program".
@@ -43,11 +44,11 @@ type Config struct {
 	Timeout time.Duration
 
 	// TLS encrypts all connections. Default: TLS if LEASEHOLD_CA points to the nodes' CA certificate, with the client's
-	// certificate in LEASEHOLD_CERT and LEASEHOLD_KEY. The client reads changed files within two seconds.
+	// certificate in LEASEHOLD_CERT and LEASEHOLD_KEY. The client reloads these files within two seconds of a change.
 	TLS *tls.Config
 
-	// BearerFile is the path of a file with a bearer token, which needs TLS. The client reads a changed file within two
-	// seconds. Default: LEASEHOLD_BEARER_FILE.
+	// BearerFile is the path of a file with a bearer token, which needs TLS. The client reloads the file within two
+	// seconds of a change. Default: LEASEHOLD_BEARER_FILE.
 	BearerFile string
 
 	// Logger gets the warnings about failures that no call can return, such as an outage during an endless wait.

@@ -53,7 +53,7 @@ func (c *leaseContext) Value(key any) any {
 	return c.Context.Value(key)
 }
 
-// No context has a value for clockKey.
+// clockKey is the key that readClocks looks up. No context has a value for it.
 type clockKey struct{}
 
 // readClocks makes each leaseContext among ctx and its ancestors read the clock. It looks up a missing key, because

@@ -19,9 +19,9 @@
 // the work has [Options.Notice] to stop. Then the lease is permanently lost. [Lease.Check] and [Lease.Lost] report the
 // loss before the cluster can grant the resource to another client.
 //
-// [Client.Do] runs a function under a lease. [Client.Acquire] is for a lease that outlives a function. An election is
-// a lease with a [Options.Note] and a wait of [Forever], which [Client.Observe] follows. [Client.RunShards] spreads
-// shards over workers, with a lease for each shard.
+// [Client.Do] runs a function under a lease. [Client.Acquire] is for a lease that outlives a function. For an election,
+// acquire a lease with [Options.Note] and a wait of [Forever]. [Client.Observe] then reports the leader.
+// [Client.RunShards] spreads shards over workers, with a lease for each shard.
 //
 // # Contexts after a pause
 //
@@ -29,10 +29,10 @@
 // [Client.Do] and [Client.RunShards] read the clock in Err, Done and Value. If the stop notice is due, they are
 // cancelled immediately, with all derived contexts.
 //
-// The context cannot read the clock in two cases: a select that is already waiting, and Err or Done of a context that
-// was derived before the pause, as by [context.WithTimeout] or errgroup. These end when the client's timer fires, up to
-// 200 ms after the process runs again. So call Err of the lease's own context before each step. The requests of this
-// package read the clock through any derived context.
+// The clock is not read in two cases. One is a select that is already waiting. The other is Err or Done of a context
+// that was derived before the pause, for example by [context.WithTimeout] or errgroup. In these cases, the context ends
+// when the client's timer fires, up to 200 ms after the process runs again. So call Err of the lease's own context
+// before each step. The requests of this package read the clock through any derived context.
 //
 // # Fencing
 //
@@ -40,8 +40,8 @@
 // [Lease.Token] with every write, and let the storage refuse a token that is smaller than the largest it has seen. A
 // [Store] does so. For storage that cannot check tokens, set [Options.LockDelay].
 //
-// Work that reads first must also send the token before its read, as [FencedStore.Get] does. Otherwise the old holder
-// can write between that read and the write. docs/databases.md shows this for your own database.
+// If the work reads before it writes, it must also send the token before the read, as [FencedStore.Get] does. Otherwise
+// the old holder can write between that read and the write. docs/databases.md shows this for your own database.
 //
 // # Failures
 //

@@ -12,8 +12,8 @@ var (
 	// ErrHeld means that the resource was not free within [Options.Wait]. The reason is HELD, WAIT_OVER or
 	// IN_LOCK_DELAY.
 	ErrHeld = errors.New("leasehold: the resource is held")
-	// ErrNotice is the [context.Cause] if a lease's context was cancelled while the lease was still valid: see
-	// [Options.Notice], [Options.MaxHold] and [Client.RunShards]. The reason is NOTICE.
+	// ErrNotice means a stop notice. It is the [context.Cause] if a lease's context was cancelled while the lease was
+	// still valid: see [Options.Notice], [Options.MaxHold] and [Client.RunShards]. The reason is NOTICE.
 	ErrNotice = errors.New("leasehold: the lease ends soon")
 	// ErrLost means that a lease is over: it has expired, or the cluster or this process has ended it. The reason is
 	// LEASE_LOST, or a reason listed for [ErrStaleToken].

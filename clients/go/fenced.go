@@ -144,8 +144,8 @@ func (f *FencedStore) Write(ctx context.Context, mutations ...Mutation) (version
 	return f.send(ctx, write, request)
 }
 
-// Once calls work, unless the store has recorded this run as done. It reports whether it has called work. The run is a
-// name such as a date, and its record is the key "once/" followed by run.
+// Once calls work, unless the store has recorded this run as done. It reports whether it has called work. The argument
+// run identifies one run of the job, for example by its date. The record is the key "once/" followed by run.
 //
 // Work that fails is not recorded. If the process dies between the work and the record, the next holder does the work
 // again. So work must return an error if it stops early.
@@ -171,7 +171,7 @@ func (f *FencedStore) Once(ctx context.Context, run string, work func(context.Co
 	return true, err
 }
 
-// check only lets a call fail early. The store's check of the token is the one that protects the data.
+// check fails early if the lease is lost. It is not needed for safety, because the store checks the token.
 func (f *FencedStore) check() error {
 	if f.lease == nil {
 		return nil

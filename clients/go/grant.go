@@ -40,7 +40,7 @@ func GrantFromEnv() (Grant, error) {
 		FencedAs: resource, Token: token,
 		ClusterID: os.Getenv("LEASEHOLD_CLUSTER_ID"), Proof: os.Getenv("LEASEHOLD_PROOF"),
 	}
-	// If a script has set another resource, these variables belong to an outer "leasehold lock".
+	// Ignore these variables if they are for another resource, because they then come from an outer "leasehold lock".
 	if fencedAs := os.Getenv("LEASEHOLD_FENCED_AS"); slotSuffix.ReplaceAllString(fencedAs, "") == resource {
 		grant.FencedAs, grant.Shared = fencedAs, os.Getenv("LEASEHOLD_KIND") == "shared"
 	}

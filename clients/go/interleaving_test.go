@@ -137,7 +137,7 @@ func TestAnObserverSeesEachChangeOfTheHolderBetweenItsReadAndItsWatch(t *testing
 	resume()
 	expect("changed")
 
-	// The observer ignores the end of another observer, a longer name, and a shared lease.
+	// The observer is not affected by another observer that stops, by a resource with a longer name, or by a shared lease.
 	for range client.Observe(ctx, "a") {
 		break
 	}

@@ -184,8 +184,8 @@ func (l *Lease) SetNote(ctx context.Context, note string) error {
 	return err
 }
 
-// Release ends the lease, and asserts that the work under it has stopped. So there is no lock-delay, except with
-// [Options.HoldAtLeast]. From this call on, [Lease.Check] fails, whatever the cluster answers.
+// Release ends the lease, and asserts that the work under it has stopped. So the lock-delay does not apply, unless
+// [Options.HoldAtLeast] is set. From this call on, [Lease.Check] fails, regardless of the cluster's response.
 //
 // Release waits for the response until ctx ends or [Config.Timeout] has passed. After that, the release continues in
 // the background. If the lease was lost before this call, according to the local clock or the cluster's response, the
@@ -315,7 +315,7 @@ func (l *Lease) finish(why string, workStopped bool) *cancellation {
 // holds l.mu, or has the only reference to l.
 //
 // The cluster applied the request after it was sent, so the lease lasts at least ValidFor from then. The clocks of the
-// leader and the client may each be wrong by 0.1 %, and the cluster rounds twice to a millisecond.
+// leader and the client may each be wrong by 0.1 %, and the cluster's rounding can add 2 ms.
 func (l *Lease) extend(sent clock.Reading, answer wireLease, now clock.Reading) bool {
 	validFor := time.Duration(answer.ValidFor)/1001*999 - 2*time.Millisecond
 	if sent.Add(validFor).Remaining(now) <= l.validUntil.Remaining(now) {

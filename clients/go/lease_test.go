@@ -135,7 +135,7 @@ func TestReleaseWithACancelledContextContinuesInTheBackground(t *testing.T) {
 
 func TestDoReportsALeaseLossDetectedDuringRelease(t *testing.T) {
 	client, resource := begin(t)
-	// On a busy machine the client retries a slow release, and then cannot detect the loss.
+	// Repeat the test, because on a busy machine the client retries a slow release, and then cannot detect the loss.
 	waitFor(t, "the loss", func() bool {
 		err := client.Do(t.Context(), resource, delayed, func(_ context.Context, lease *leasehold.Lease) error {
 			forceRelease(t, lease)
@@ -150,7 +150,7 @@ func TestARefusalReportsTheHolderOrLockDelay(t *testing.T) {
 	client := connect(t, leasehold.Config{Holder: "worker"})
 	lease := acquire(t, client, resource, leasehold.Options{HoldAtLeast: time.Hour})
 	expect := func(client *leasehold.Client, wait time.Duration, words string, isOwn bool) {
-		// On a busy machine, the read after the wait can time out.
+		// Retry, because on a busy machine the read of the holder after the wait can time out.
 		waitFor(t, words, func() bool {
 			_, err := client.Acquire(t.Context(), resource, leasehold.Options{Wait: wait})
 			if matches(t, err, leasehold.ErrHeld); strings.HasSuffix(err.Error(), "not reentrant") != isOwn {

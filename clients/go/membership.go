@@ -77,12 +77,14 @@ func (w *shardWorker) serve(membership context.Context, lease *Lease) {
 	if notice := lease.readClock(); notice != nil && w.client.open.Err() == nil {
 		w.logger.Warn("leasehold: the worker is stopping its shards and rejoining the group", "error", notice)
 	}
-	// The end of the membership has cancelled the claims. The release makes the other workers queue for the shards.
+	// The waiting claims were cancelled with the membership context. Releasing the worker's lease makes the other workers
+	// queue for its shards.
 	w.spawn(func() { _ = lease.endWork(true) })
 	w.update(func() { clear(workers.members) })
 }
 
-// announceFailures keeps the word "failing" in the worker's note, from each signal until w.failingUntil.
+// announceFailures keeps the word "failing" in the worker's note, from each signal on the channel failed until
+// w.failingUntil.
 func (w *shardWorker) announceFailures(ctx context.Context, lease *Lease, failed <-chan struct{}) {
 	var recovered <-chan time.Time
 	for isAnnounced := false; ctx.Err() == nil; {

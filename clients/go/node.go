@@ -104,7 +104,7 @@ type dialError struct{ error }
 
 func (e dialError) Unwrap() error { return e.error }
 
-// dial opens a connection that lives at most as long as the client. It performs the TLS handshake instead of net/http,
+// dial opens a connection that lives at most as long as the client. It does not leave the TLS handshake to net/http,
 // because the credentials can change. It ignores the attempt's timeout, because a slow connection can serve the next
 // attempt.
 func (l *link) dial(context.Context, string, string) (net.Conn, error) {
@@ -185,7 +185,7 @@ func (l *link) finished(isAnswered bool) {
 }
 
 // post makes one attempt of a unary call, and decodes the response into response. With a clusterID, only a node of that
-// cluster accepts it. The node ends the call after limit, and the client a little later.
+// cluster accepts it. The node's timeout is limit, and the client's is a quarter longer.
 func (l *link) post(ctx context.Context, method, clusterID string, limit time.Duration, request, response any) *Error {
 	ctx, cancel := context.WithTimeout(ctx, limit+limit/4)
 	defer cancel()

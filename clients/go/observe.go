@@ -16,8 +16,8 @@ const backlogMax = 1_000
 //
 // Holders come in the order of their tokens, and nil can come between two of them. A holder may have been replaced by
 // the time that it is yielded. After an outage, the sequence skips to the current holder. All observers of a resource
-// share one watch of the client, so even the first result can lag behind [Client.Get]. A loop that is 1,000 results
-// behind misses the oldest.
+// share one watch of the client, so even the first result can lag behind [Client.Get]. If a loop falls 1,000 results
+// behind, the oldest results are dropped.
 //
 // If the observer has had no working watch for [Config.Timeout], it yields [ErrUnavailable], and again after each
 // further timeout. The last holder may then be out of date. Continue the loop: after the outage, the observer yields
@@ -86,7 +86,7 @@ func (o *observer) next(ctx context.Context) observation {
 	return observation{err: interrupted(ctx, nil)}
 }
 
-// feeds has a feed for each resource that a client observes.
+// feeds holds one feed for each resource that a client observes.
 type feeds struct {
 	mu         sync.Mutex // also guards each feed
 	byResource map[string]*feed

@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	// The renewer reads the clock at least this often, because Go's timers stop during a suspension.
+	// The renewer reads the clock at least this often, because Go's timers stop while the machine is suspended.
 	watchInterval = 200 * time.Millisecond
 	// The renewer's sleep time when there are no leases.
 	never time.Duration = math.MaxInt64
@@ -46,7 +46,7 @@ func (s *schedule) explanation() string {
 	return ", because this process was paused"
 }
 
-// keep registers a new lease with the renewer. The caller is counted in c.claims.
+// keep registers a new lease with the renewer. The caller must already be counted in c.claims, which Close waits for.
 func (c *Client) keep(lease *Lease) error {
 	defer c.visitBy(lease.schedule.sendAt) // after the unlock
 	c.mu.Lock()

@@ -87,7 +87,7 @@ func (r *roster) apply(event wireEvent, now time.Time) (isFlapping bool) {
 }
 
 // limit returns the maximum number of shards that a worker takes. Failing workers do not exclude each other, so that
-// shares stay even while all work fails.
+// shares remain balanced when all workers fail.
 func (r *roster) limit(token uint64) int {
 	m, own := r.members[token], r.members[r.own]
 	if m.count != own.count || r.damped[token] || m.isFailing && !own.isFailing {

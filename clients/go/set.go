@@ -18,8 +18,8 @@ type LeaseSet struct {
 // AcquireAll is like [Client.Acquire] for several resources: it returns all leases or none. [Options.Wait] applies to
 // all of them together, and a repeated name counts once.
 //
-// The client holds the first leases while it waits for the next. Two calls never deadlock, because all clients take
-// their resources in byte order. After an error, the unused leases end without a lock-delay.
+// The client holds the first leases while it waits for the next. Two calls never deadlock, because all clients acquire
+// their resources in byte order of the names. After an error, the unused leases end without a lock-delay.
 func (c *Client) AcquireAll(ctx context.Context, resources []string, options Options) (*LeaseSet, error) {
 	if len(resources) == 0 {
 		return nil, badField("the number of resources", 0, "at least 1")

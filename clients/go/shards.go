@@ -28,7 +28,8 @@ const (
 type ShardOptions struct {
 	// TTL is the [Options.TTL] of the worker and its shards. The shards of a dead worker are idle for this long.
 	TTL time.Duration
-	// Notice is the [Options.Notice] of the worker and its shards. It limits the time to stop only if renewals fail.
+	// Notice is the [Options.Notice] of the worker and its shards. It applies only if renewals fail, not when a shard
+	// moves.
 	Notice time.Duration
 	// LockDelay is the [Options.LockDelay] of each shard. It applies after a loss, and after failed work.
 	LockDelay time.Duration
@@ -263,7 +264,7 @@ func (w *shardWorker) runShard(ctx context.Context, lease *Lease) {
 	markReturned()
 	switch {
 	case ctx.Err() == nil:
-		// The worker keeps the lease, because its next claim would get the same slot immediately.
+		// The worker keeps the lease during the backoff, because its next claim would get the same slot immediately.
 		pause := w.recordFailure(lease.slot)
 		w.logger.Warn("leasehold: the work on a shard ended without a stop notice; restarting it after a backoff",
 			"shard", lease.slot, "backoff", pause, "error", err)
@@ -287,7 +288,7 @@ func (w *shardWorker) onNotice(running context.Context, lease *Lease) {
 	}
 }
 
-// recordFailure returns the backoff of a shard.
+// recordFailure records that the work of a shard has failed, and returns the backoff.
 func (w *shardWorker) recordFailure(number int) time.Duration {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -13,7 +13,8 @@ import (
 	"example.com/leasehold/clients/go/internal/clock"
 )
 
-// runFirstShard runs a worker until the work of its only shard has ended. The work can make it leave earlier.
+// runFirstShard runs a worker until the work of its only shard has ended. The work can call leave to stop the worker
+// earlier.
 func runFirstShard(
 	t *testing.T, client *leasehold.Client, group string, work func(ctx context.Context, leave func()) error,
 ) error {

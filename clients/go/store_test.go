@@ -126,7 +126,7 @@ func TestWriteFailsOverToAReachableStore(t *testing.T) {
 func TestStoresOfTwoDatabasesAreNeverUsedTogether(t *testing.T) {
 	client, resource := begin(t)
 	own, other := os.Getenv("LEASEHOLD_STORE"), startDev(t)["LEASEHOLD_STORE"]
-	// A busy machine can delay one response for so long that the first call does not wait for it.
+	// Retry, because on a busy machine one store can answer too late for the first call to see the conflict.
 	waitFor(t, "the conflict", func() bool {
 		return reasonOf(errorOf(openStore(t, own, other).Get(t.Context(), resource, "a"))) == "WRONG_DATABASE"
 	})

@@ -136,8 +136,8 @@ func command(t *testing.T, arguments ...string) string {
 	return string(output)
 }
 
-// freeAddress returns a free port of 127.0.0.1, which is the only loopback address of macOS. The ports are below those of
-// "leasehold dev" and of outgoing connections, which could take one before its node listens.
+// freeAddress returns a free port of 127.0.0.1, which is the only loopback address of macOS. The port is below the
+// ranges of "leasehold dev" and of outgoing connections, so that neither takes it before the node listens.
 func freeAddress() string {
 	for {
 		address := fmt.Sprintf("127.0.0.1:%d", 8_000+os.Getpid()%100*20+int(portsTried.Add(1)))

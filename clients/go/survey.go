@@ -67,8 +67,7 @@ func (c *cluster) ask(name *name, n *node) {
 	took := time.Since(began)
 	switch {
 	case failure != nil && failure.Reason == "NOT_ALLOWED":
-		// Any permission is enough for Status. The node's message asks for "inspect" on all resources, which is too
-		// much.
+		// Replace the node's message, because it asks for "inspect" on all resources. Any permission is enough for Status.
 		principal := failure.Metadata["principal"]
 		failure = newError("NOT_ALLOWED", "%s has no permissions; a rule in the access file of %s must give it one, "+
 			"such as \"hold\" for its resources", principal, n)

@@ -62,7 +62,7 @@ func (w *watcher) report(result observation) {
 }
 
 // follow reads the resource, and watches it on the same node until the watch ends. Each call begins at another node,
-// because a node can answer reads while it is at its watch limit.
+// because a node at its watch limit still answers the read, but refuses the watch.
 func (w *watcher) follow(ctx context.Context) error {
 	if err := w.client.gets.enter(ctx, "Get", w.timeout()); err != nil {
 		return err

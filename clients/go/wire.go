@@ -192,7 +192,8 @@ type wireError struct {
 	RetryAfter      duration
 }
 
-// decode converts the error. Without a reason the outcome is unknown, unless the node could not read the request.
+// decode converts the error. An error without a reason becomes OUTCOME_UNKNOWN, or BAD_FIELD if the node could not read
+// the request.
 func (w *wireError) decode() *Error {
 	reason := "OUTCOME_UNKNOWN"
 	if w.Code == "out_of_range" || w.Code == "invalid_argument" {

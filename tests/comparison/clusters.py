@@ -204,7 +204,7 @@ class Leasehold(testkit.Cluster):
 
 
 def etcd_version(command):
-    """A tuple of numbers. It is empty if the command is not etcd."""
+    """The version as a tuple of numbers. It is empty if the command is not etcd."""
     found = re.search(r"etcd Version: (\d+)\.(\d+)\.(\d+)", output_of(command, "--version"))
     return tuple(map(int, found.groups())) if found else ()
 

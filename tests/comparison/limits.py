@@ -191,7 +191,8 @@ def restart(cluster):
 def million(cluster):
     seen = {"burst without leases": pairs(cluster, 5, *BURST)}
     term, began = cluster.highest("term"), time.monotonic()
-    # Even with --brief, because docs/scale.md says that the default limits allow one client this many.
+    # Holds a million leases even with --brief, because docs/scale.md says that the default limits allow one client this
+    # many.
     cluster.hold(1_000_000, 512, ttl="1h")
     if missing := 1_000_000 - cluster.locks():
         rest = cluster.hold(missing, min(missing, 64), ttl="1h")

@@ -77,7 +77,7 @@ def table(rows, environment):
 
 
 def plot(rows):
-    """A dot for each ratio, on a logarithmic axis. Its line goes from the worst round to the best."""
+    """Plots each ratio as a dot on a logarithmic axis, with a line from the worst round to the best."""
     width, left, right, step = 760, 230, 730, 26
     x = lambda ratio: round(left + (right - left) * math.log(min(max(ratio, 0.2), 20) / 0.2, 100), 1)
     label = lambda x, y, text, style="": f'<text x="{x}" y="{y}" {style}>{text}</text>'

@@ -161,7 +161,7 @@ COLUMNS = [
     ("PostgreSQL", "postgres", "postgres", {"store"}),
 ]
 KINDS = {kind.name: kind for kind in (Leasehold, Etcd, ZooKeeper, Redis, Postgres)}
-# The fastest of the values from 1 to 64 that were tried.
+# Number of connections for each locking method. Each is the fastest of the values that were tried, from 1 to 64.
 CONNECTIONS = {"library": 1, "session": 8, "unary": 8, "etcd-lock": 8, "etcd-txn": 8, "zookeeper": 8, "redlock": 4, "postgres": 1}
 
 

@@ -23,7 +23,7 @@ PERIOD_MS = 100
 
 
 def pauses_of(core, seconds):
-    """The end and the length of each pause, in ms."""
+    """Returns the end time and the duration of each stall of this core, in ms."""
     os.sched_setaffinity(0, {core})
     os.sched_setscheduler(0, os.SCHED_FIFO, os.sched_param(1))
     pauses, began = [], time.monotonic()

@@ -38,7 +38,7 @@ may = ["inspect"]
 name = "ci"
 sha256 = "{hashlib.sha256(BEARER_TOKEN.encode()).hexdigest()}"
 """
-# Many clusters share the machine, so their heartbeats are rare.
+# The heartbeat interval is long, because many clusters share the machine.
 TIMING = '[timing]\nheartbeat = "150ms"\nelection_min = "500ms"\nelection_max = "1s"\n'
 
 # `free_port` is not thread-safe.

@@ -18,7 +18,7 @@ from testkit import Failure
 # The ttl of a lease that must be renewed, and of one that must not expire.
 TTL, HOUR = 6_000, 3_600_000
 FOREVER = -1
-# A library's default, in seconds.
+# The default request timeout of the client libraries, in seconds.
 REQUEST_TIMEOUT = 10
 # A client may rely on this fraction of a ttl at most, because clocks run at different rates.
 CLOCK_DRIFT_FACTOR = 0.999 / 1.001
@@ -49,7 +49,7 @@ class Work:
 
 
 class Request:
-    """A request to a driver. `sent_at` is from before it was sent. For `shards`, `work` has each `Work` by token."""
+    """A request to a driver. `sent_at` is the time just before it was sent. For `shards`, `work` maps each token to its `Work`."""
 
     def __init__(self, driver, fields):
         self.driver, self.fields, self.sent_at = driver, fields, time.monotonic()
@@ -79,7 +79,7 @@ class Request:
 
 
 class Lease:
-    """A driver's lease. The library has promised it until `promised`, and the scenario has ended it at `ended_at`."""
+    """A driver's lease. The library has reported it as valid until `promised`. `ended_at` is when the scenario ended it."""
 
     def __init__(self, request):
         self.answer, self.driver, self.id = request.succeeds(), request.driver, request.id
@@ -114,7 +114,7 @@ class Lease:
         return self.send("should_stop").succeeds()["should_stop"]
 
     def wait_for_notice(self):
-        """Waits for the event `notice` without a request. Returns the time that was left then."""
+        """Waits for the event `notice` without sending a request. Returns the lease's remaining time at that event."""
         wait_for(lambda: self.id in self.driver.notices, f"notice for {self.resource!r}")
         return self.driver.notices[self.id]
 
@@ -122,7 +122,7 @@ class Lease:
         return self.id in self.driver.lost_at
 
     def wait_for_loss(self):
-        """Waits for the event `lost` without a `check`. Returns when it came."""
+        """Waits for the event `lost` without sending a `check`. Returns the time of its arrival."""
         wait_for(self.is_reported_lost, f"the event that {self.resource!r} is lost")
         expect(self.check() is None, f"{self.resource!r} was reported as lost, but `check` succeeds")
         return self.driver.lost_at[self.id]

@@ -192,7 +192,7 @@ BUGS = [
     Bug("ignores-at-most", SHARDS, 44, "the shares [2]", "roster.go", "cmp.Or(m.atMost, m.count)", "cmp.Or(m.count)"),
 ]
 
-# One build at a time leaves CPU time to the scenarios that run already.
+# Only one build runs at a time, to leave CPU time for the running scenarios.
 _building = threading.Lock()
 
 

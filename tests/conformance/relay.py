@@ -11,12 +11,13 @@ import time
 from contextlib import suppress
 from typing import NamedTuple
 
-# What a relay can hold. CONTROL is the frames of a whole HTTP/2 connection, such as pings, in both directions.
+# The kinds of traffic that a relay can hold back. CONTROL means connection-level HTTP/2 frames, such as pings, in both
+# directions.
 REQUESTS, RESPONSES, CONTROL = "requests", "answers", "control"
 PREFACE_BYTES, HEADER_BYTES, DATA_FRAME = 24, 9, 0
 # A message without fields, such as a Status request, has at most this size. It concerns no claim, and is not counted.
 EMPTY_MESSAGE_BYTES = 5
-# Seconds until a connection notices that its relay has changed.
+# Seconds until a connection notices a change of its relay's settings.
 TICK = 0.05
 
 
@@ -42,7 +43,7 @@ class Relay:
         self.held, self.response_delay, self.connections = (), 0, []
         # The number of messages that have arrived while their direction was held.
         self.withheld = 0
-        # Gets the connection and the bytes of each request, before they pass.
+        # Called with the connection and the bytes of each request, before the relay forwards them.
         self.on_request = lambda connection, data: None
         # Says whether a connection is in a partition, and so delivers nothing.
         self.is_cut = lambda connection: False

@@ -25,7 +25,7 @@ from testkit import Failure
 # A tmpfs, where an fsync takes no time.
 MEMORY = Path("/dev/shm")
 
-# Few clusters start at a time, so that they leave CPU time to the scenarios that run already.
+# Only two clusters start at a time, to leave CPU time for the running scenarios.
 _starts = threading.Semaphore(2)
 
 

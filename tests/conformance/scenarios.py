@@ -578,7 +578,7 @@ def after_max_hold_a_lease_has_notice_and_is_not_renewed(testbed):
 
 @scenario(30)
 def a_dead_waiter_leaves_the_queue_and_a_late_one_queues_again(testbed):
-    # In the queue, these claims would expire only after 30 s.
+    # These claims must leave the queue when their connections close. They would expire only after 30 s.
     dead = testbed.start_driver()
     kept = dead.acquire("kept", HOUR)
     wait_behind_rival(testbed, dead, "dead", HOUR)

@@ -19,7 +19,7 @@ def a_worker_in_a_crash_loop_keeps_no_shard_from_the_healthy_workers(testbed):
     group, driver = Group(testbed, "orders", 6, ttl=TTL), testbed.start_driver()
     a, b = group.start(driver, "a"), group.start(driver, "b")
     group.wait_for_shares({a: 3, b: 3})
-    # The rival stands in for the first process, because its lease can be short.
+    # The rival simulates the first process of the crashing worker, because the rival's lease can have a short ttl.
     testbed.cluster.acquire("orders/workers/crasher", ttl=1)
     crasher = group.start(testbed.start_driver(), "crasher")
     group.wait_for_shares({a: 2, b: 2, crasher: 2})
@@ -138,7 +138,7 @@ def work_that_fails_or_returns_unasked_backs_off_and_is_abandoned(testbed):
         Group(testbed, f"{kind}-delayed", 1, work=kind, lock_delay=HOUR).start(driver, "a")
         worker = Group(testbed, kind, 1, work=kind).start(driver, "a")
         wait_for(lambda: len(worker.work()) >= 3, "the third attempt")
-        # A busy machine only makes this time longer.
+        # This check cannot fail on a busy machine, because load only makes the time longer.
         expect(worker.work()[2].started_at - worker.request.sent_at > 2.9, "the backoffs must be 1 s and then 2 s")
         wait_for(lambda: testbed.cluster.token(f"{kind}#0"), "a lease that is kept during its backoff")
         worker.leave().succeeds()

@@ -84,7 +84,7 @@ class ShardBenchmark:
         return worker
 
     def cut_off(self, worker):
-        """Lets the relays hold the traffic of this worker, whose store stays reachable."""
+        """Makes the relays hold back this worker's traffic. The worker can still reach the store."""
         known, lock = {}, threading.Lock()
 
         def is_cut(connection):

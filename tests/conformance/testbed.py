@@ -133,7 +133,7 @@ class Testbed:
         return sum(relay.withheld for relay in self.cluster.relays)
 
     def on_next_request(self, action, containing=""):
-        """Calls `action` with the connection before the request passes. Returns a function that awaits its result."""
+        """Calls `action` with the connection before the next request is forwarded. Returns a function that awaits its result."""
         results, once = [], threading.Lock()
 
         def on_request(connection, data):
@@ -160,7 +160,7 @@ class Testbed:
         return b"ENDED" not in answers
 
     def wait_for_holder(self, resource):
-        """Returns the token."""
+        """Waits until the resource is held, and returns the token."""
         return wait_for(lambda: self.cluster.token(resource), f"a lease on {resource!r}")
 
     def wait_for_count(self, resource, field, count):

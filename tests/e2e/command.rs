@@ -61,7 +61,7 @@ async fn lease_subcommands_have_the_documented_output_and_exit_codes() {
 #[tokio::test]
 async fn acquire_returns_a_full_ttl_after_waiting() {
     let cluster = stable_cluster(1).await;
-    // The claim waits for about 9 s. The margin of 5 s is for a stall of the CLI.
+    // The claim waits for about 9 s. The assertion has a margin of 5 s, because the CLI may stall.
     assert_eq!(code(&cluster.cli(&["--timeout=1m", "acquire", "r", "--ttl", "9s"]).await), 0);
     let waiting = ["--timeout=1m", "--output=json", "acquire", "r", "--ttl=30s", "--wait=5m"];
     let lease = json(&cluster.cli(&waiting).await);

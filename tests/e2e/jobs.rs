@@ -34,8 +34,7 @@ impl Job {
         fs::read_to_string(self.directory.path().join("log")).unwrap()
     }
 
-    /// Waits for the line number `count` among those that start with `word`. Returns the rest of
-    /// that line.
+    /// Waits until `count` lines start with `word`. Returns the rest of the last of these lines.
     fn line(&self, word: &str, count: usize) -> String {
         wait_for(&format!("{word:?} number {count}"), || {
             let log = self.log();
@@ -244,8 +243,8 @@ async fn elect_with_the_again_flag_campaigns_after_each_lease_loss_until_stopped
     job.line("token", 3);
     cluster.kill(0);
     job.line("leasehold: the lease on r is lost", 2);
-    // The job cannot become the leader now, so it gets these signals in its backoff or its
-    // campaign.
+    // The job cannot become the leader now, so these signals arrive during its backoff or while it
+    // waits for the lease.
     [Signal::HUP, Signal::USR1, Signal::USR2].into_iter().for_each(|signal| job.signal(signal));
     cluster.start_node(0);
 

@@ -155,7 +155,8 @@ async fn the_command_inherits_stdin() {
     assert_eq!(text(&output.unwrap()), "in");
 }
 
-/// The watchdog starts after the wait, so it must share the clock of `lock`.
+/// The watchdog starts long after `lock`, so both must read the same clock to agree on the
+/// deadline.
 #[tokio::test]
 async fn the_command_stops_before_the_next_grant_if_lock_is_suspended_after_a_long_wait() {
     let cluster = Cluster::start(1).await;

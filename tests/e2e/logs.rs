@@ -51,7 +51,8 @@ async fn quorum_loss_and_recovery_are_each_logged_once() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.wait_for_leader().await;
     let others = [(leader + 1) % 3, (leader + 2) % 3];
-    // True if the quorum was lost, false if it was regained. A busy machine can cause more of both.
+    // The quorum changes in the log: true for lost, false for regained. A busy machine can cause
+    // additional changes.
     let changes = |cluster: &Cluster| {
         let change = |line: &str| match line.contains("requests are refused with NO_LEADER") {
             true => Some(true),

@@ -251,7 +251,7 @@ async fn operator_mistakes_are_refused_and_change_nothing() {
         run_noop(&cluster, &[&ours, "add", &one]).await.ends_with(": node-1, node-2, node-3\n")
     );
 
-    // `status` has the name and the id of a dead member.
+    // `status` still shows the name and the id of a dead member.
     cluster.kill(2);
     let table = text(&cluster.cli(&["status", &ours]).await);
     assert!(table.lines().any(|row| row.starts_with("node-3") && row.contains(&three)), "{table}");
@@ -424,7 +424,8 @@ async fn an_operator_changes_the_settings_of_a_running_cluster() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_logs_the_commands_needed_to_apply_changed_cluster_settings() {
     let mut cluster = Cluster::start(1).await;
-    // The first key has its default, and the second cannot be lowered. `ttl_min` must change first.
+    // `claims_max` has its default value, and `ended_memory` cannot be lowered. `ttl_min` must
+    // change before `ttl_max`.
     let section = "\n[cluster]\nclaims_max = 2000000\nended_memory = '9s'\n\
                    lock_delay_max = '90min'\nttl_max = '500ms'\nttl_min = '400ms'\n";
     cluster.configure(0, |config| config + section);

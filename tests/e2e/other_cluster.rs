@@ -77,8 +77,8 @@ async fn every_subcommand_refuses_mixed_endpoints_and_a_cluster_id_mismatch() {
         assert_fails(&run(&cluster, &pinned).await, code, &[&own, &other]);
     }
 
-    // The job of `lock` has the id in its environment, so it can use its lease in spite of the
-    // stray node.
+    // The job of `lock` has the cluster id in its environment, so it can use its lease although one
+    // endpoint belongs to another cluster.
     let job = format!(
         "export LEASEHOLD_ENDPOINTS={other_node},{own_node}; leasehold renew r && \
          leasehold data put r k v && ! leasehold acquire s"

@@ -77,7 +77,8 @@ async fn a_restore_keeps_settings_tokens_and_floors_even_if_tokens_are_ahead_of_
     fs::create_dir(&cluster.nodes[NODE].data).unwrap();
     cluster.configure(NODE, |config| config.replace(SETTINGS, ""));
     cluster.start_node(NODE);
-    // The data directory has the lease that was granted after the backup.
+    // The old data directory needs a longer grace period, because it contains the lease that was
+    // granted after the backup.
     for (backup, too_short, above) in [("cluster.backup", "69m", 0), ("disk", "119m", 3_u64 << 51)]
     {
         cluster.start_wiped(NODE);
@@ -93,8 +94,8 @@ async fn a_restore_keeps_settings_tokens_and_floors_even_if_tokens_are_ahead_of_
         last = next;
     }
 
-    // A store with marks accepts all tokens of the new cluster, but it must not have seen the next
-    // one.
+    // A store with marks accepts all tokens of the new cluster. But `adopt` fails if the store has
+    // already seen the cluster's next token.
     let new = status(&cluster, NODE).await.cluster_id;
     run(&cluster, 0, &format!("data fence forged --token {}", last + 1));
     run(&cluster, 2, &format!("data adopt {new}"));
@@ -103,7 +104,7 @@ async fn a_restore_keeps_settings_tokens_and_floors_even_if_tokens_are_ahead_of_
     run(&cluster, 0, &format!("data adopt {new}"));
     assert_store(&cluster, last, &new).await;
 
-    // Each reset acquires one lease, and the mark becomes its token.
+    // Each `reset-mark` acquires one lease, and sets the mark to that lease's token.
     for token in [last + 2, last + 3] {
         run(&cluster, 0, &format!("data fence pool#1 --token {} --sequence 7", last + 99));
         assert_eq!(run(&cluster, 0, "data reset-mark pool#1")["token"], token);

@@ -239,7 +239,7 @@ impl Scenario {
             codes.retain(|code| *code != 0 || !self.interrupts());
             codes.push(1);
         }
-        // A busy machine can lose a lease with a short ttl.
+        // On a busy machine, a lease with a short ttl can be lost.
         codes.extend(self.may_expire().then_some(LEASE_LOST));
         codes
     }
@@ -393,7 +393,8 @@ impl<'a> ScenarioRun<'a> {
     /// Waits until the job has trapped `signal` more than `before` times, or has ended.
     async fn wait_until_trapped(&mut self, signal: Signal, before: usize) {
         self.wait_until(&format!("{signal} reaches the job"), |it| {
-            // A shell does not run traps during a `read` that began just after the signal.
+            // Sends an empty line, because a shell does not run traps during a `read` that began
+            // just after the signal.
             let _ = it.command.stdin.as_ref().unwrap().write_all(b"\n");
             it.count(signal.as_str()) > before || !it.is_running("job")
         })

@@ -86,7 +86,8 @@ async fn init_refuses_to_create_a_cluster_if_the_store_has_a_mark_or_only_a_pref
 #[tokio::test(flavor = "multi_thread")]
 async fn status_fails_for_a_cluster_whose_disk_was_rolled_back() {
     let mut cluster = Cluster::start(1).await;
-    // The watcher follows the first node, and would notice the second grant.
+    // Uses a separate cluster, because the watcher of the first node would report the reused token
+    // as a violation.
     let node = cluster.start_new_node();
     let at = format!("--endpoints {}", cluster.address(node));
     wipe_store(&mut cluster).await;

@@ -19,7 +19,7 @@ from testkit import ROOT, Client, attempt, block, free_port, run, wait_for
 PROJECT = f"leasehold-test-{os.getpid()}"
 NODES = ["lease-1", "lease-2", "lease-3"]
 EXEC_IN_NODE = ["docker", "compose", "exec", "-T", "lease-1"]
-# The tests leave long leases behind, which no program uses.
+# A short grace period is safe, because no program uses the long leases that the tests leave behind.
 NO_GRACE = "1s --holders-stopped"
 
 
@@ -150,7 +150,7 @@ class TestWithoutTls:
         first = acquire("compose/job")
         client.run(*put, "first", "--token", first)
 
-        # `restart: unless-stopped` does not start a container again that the engine has killed.
+        # `restart: unless-stopped` does not restart a container that Docker itself has killed.
         leader = client.leader_name()
         run("docker", "kill", "--signal", "KILL", container(leader))
         wait_for(lambda: client.leader_name() != leader, f"another leader than {leader}")

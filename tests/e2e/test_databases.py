@@ -24,7 +24,7 @@ ROWS = itertools.count(100)
 
 
 class Database:
-    """A subclass has the `options` for `connect`, and the replacements that turn its module into the fence `without_stamp`."""
+    """Subclasses define `options` for `connect`, and `without_stamp`: text replacements that make a read no longer raise the fence."""
 
     def source(self):
         return block(DOCUMENT, f"# fenced_{type(self).__name__.lower()}.py")
@@ -90,7 +90,7 @@ class MySQL(Database):
         socket, setup = directory / "mysql.socket", directory / "setup.sql"
         self.options = {"unix_socket": str(socket), "user": "root", "database": "bank", "ssl_disabled": True}
         setup.write_text(f"create database bank;\nuse bank;\n{TABLE}")
-        # The options after the first line only save time.
+        # The options after `--datadir` only save time.
         command = [
             SERVERS / "mysqld",
             "--no-defaults",

@@ -116,7 +116,7 @@ def test_cargo_shards_prints_the_documented_output_without_rebuilding_libraries(
     assert done.returncode == 0 and "Compiling ring" not in done.stderr, done.stdout + done.stderr
 
     def fixed(lines):
-        """Indented lines are the errors of the workers."""
+        """In the output, indented lines are the errors of the workers."""
         return [re.sub(r"http\S+|\d+ records", "", line) for line in lines if not line.startswith(" ")]
 
     assert fixed(done.stdout.splitlines()) == fixed(shown), done.stdout

@@ -171,7 +171,8 @@ fn a_daemon_prints_its_effective_config_without_a_config_file() {
         let variables = variables.split_whitespace().filter_map(|it| it.split_once('='));
         Command::new(binary()).args([subcommand, "--check"]).envs(variables).output().unwrap()
     };
-    // Kubernetes sets the variables of the second line, and clients read those of the third.
+    // The daemons must ignore the variables that Kubernetes sets (second line) and those for
+    // clients (third line).
     let both = "LEASEHOLD__DATA_DIR=/no/data LEASEHOLD__LOG__FORMAT=json \
                 LEASEHOLD_PORT=tcp://a:1 LEASEHOLD_CLUSTER_SERVICE_HOST=a LEASEHOLD_HTTP_PORT=a \
                 LEASEHOLD_CLUSTER_ID=c LEASEHOLD_STORE=a:1 LEASEHOLD_CA=ca.pem LEASEHOLD_TOKEN=7";

@@ -43,7 +43,8 @@ impl Watchdog {
         let (socket, theirs) = UnixStream::pair().unwrap();
         socket.set_read_timeout(Some(TIMEOUT)).unwrap();
         let mut process = Command::new("sh")
-            // As under `nohup`, so that no test relies on the kernel's HUP for orphans.
+            // Ignores HUP as `nohup` does, so that no test relies on the HUP that the kernel sends
+            // to orphaned process groups.
             .args(["-c", r#"trap "" HUP; exec "$0" "$@""#])
             .arg(binary())
             .args(["watchdog", "--ttl-ms", &ttl.as_millis().to_string(), "--", "sh", "-c", script])

@@ -38,8 +38,8 @@ type claim struct {
 // continue.
 //
 // As after a long pause, the old holder does not know that it has lost the lease. It finds out with its next renewal,
-// within a third of its ttl. Clients that already wait get the lease and lose it in turn, because the rival cannot
-// overtake them. For a semaphore, the rival gets the lowest free slot.
+// within a third of its ttl. Each client that is already queued gets the lease and then loses it, because the rival
+// cannot skip the queue. For a semaphore, the rival gets the lowest free slot.
 //
 // TakeOver calls [testing.T.Fatal] if it fails.
 func (c *Cluster) TakeOver(resource string) *leasehold.Lease {

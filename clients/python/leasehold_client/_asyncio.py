@@ -93,7 +93,7 @@ class AsyncClient(BaseClient):
 
         Await this call before the main task ends, because `asyncio.run` then cancels all tasks, including the
         shards' tasks. It also does so after SystemExit, a second Ctrl-C, or any Ctrl-C in Python 3.10. Cancelled work
-        counts as failed. So let a signal handler set `stop`.
+        counts as failed. So for a clean shutdown, set `stop` from a signal handler.
         """
         _shards.check_arguments(work, stop, is_async=True)
         options = Options(ttl=ttl, notice=notice, lock_delay=lock_delay, note=note)
@@ -136,7 +136,7 @@ async def _take(call: Call[list[_native.Lease]], owner: type[AnyHandle]) -> AnyH
 
 
 class _Observer(AsyncIterator[Holder | None]):
-    """Not a generator, because an error or a cancelled step would terminate a generator."""
+    """The iterator of `observe`. Not a generator, because an error or a cancellation would terminate a generator."""
 
     def __init__(self, native: _native.Observer) -> None:
         self._native = native

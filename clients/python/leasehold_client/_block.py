@@ -31,7 +31,7 @@ class _Method:
 class _Exit(_native.Exit):
     def __init__(self, owner: LeaseHandle, passing: type[BaseException] | None, *_: object) -> None:
         self.logging_failure = logging_failure(", ".join(lease.resource for lease in owner._natives), passing)
-        # The garbage collector closes generators and coroutines, and they must not wait then.
+        # A generator or coroutine must not wait while the garbage collector closes it.
         self.waits = passing is not GeneratorExit
 
 

@@ -49,16 +49,16 @@ class Client(BaseClient):
 
         Args:
             resource: The name to lock, such as "jobs/report".
-            ttl: How long the lease lasts without a renewal, so how long others wait for a dead holder. It does not
-                limit the work. Default: 30 s, or the cluster's `ttl_max` if that is less.
+            ttl: How long the lease lasts without a renewal. Others wait this long for a dead holder. It does not
+                limit the duration of the work. Default: 30 s, or the cluster's `ttl_max` if that is less.
             wait: How long to wait in the queue, which is first come, first served. The default, 0, fails immediately if
                 the resource is held. `math.inf` waits forever, even while the cluster cannot be reached.
             shared: Requests a read lock. Any number of clients can hold one, but never together with a writer.
             slots: Requests one slot of a semaphore of this size. All clients should use the same count.
             lock_delay: How long the resource stays locked after the lease has ended in any way but a release. This
                 gives late writes time to reach storage that cannot check tokens.
-            hold_at_least: Keeps the resource locked until this long after the grant, even after a release. Then a
-                short job runs on only one of the hosts that start it. Not allowed with `wait` or `shared`.
+            hold_at_least: Keeps the resource locked until this long after the grant, even after a release. So if
+                several hosts start the same short job, only one runs it. Not allowed with `wait` or `shared`.
             notice: The holder gets a stop notice when only this much validity is left: see `Lease.should_stop`.
                 Default: a tenth of the ttl. At most a third.
             max_hold: A time limit for hung work. This long after the call returns, the holder is told to stop and the
@@ -246,7 +246,7 @@ class _BlockingLeaseHandle(LeaseHandle, Block):
         The lease is lost from the start of this call. A repeated release reports a loss only if the first one did.
 
         Raises:
-            LeaseLost: The lease had ended in another way, so a part of the work may have run without it.
+            LeaseLost: The lease had already ended, so a part of the work may have run without it.
             Unavailable: The cluster gave no response in time. The client keeps trying until the lease has expired.
         """
         block_on(_native.end(self._natives, work_stopped=True))

@@ -69,7 +69,7 @@ def setting(variable: ContextVar[T], lease: T) -> Iterator[None]:
     try:
         yield
     finally:
-        # The garbage collector closes a coroutine in another context.
+        # `reset` would fail if the garbage collector closes the coroutine in another context.
         if variable.get(None) is lease:
             variable.reset(previous)
 

@@ -118,7 +118,7 @@ async def run_tasks(
     except BaseException as error:
         with suppress(Error, ValueError):
             leaving = shards.leave()
-            # The garbage collector closes coroutines, and they must not wait then.
+            # A coroutine must not wait while the garbage collector closes it.
             if not isinstance(error, GeneratorExit):
                 await complete(leaving)
         raise

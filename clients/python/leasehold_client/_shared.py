@@ -62,7 +62,7 @@ class BaseClient:
                 the cluster that answers.
             holder: A human-readable holder name. Default: "host/pid/python".
             timeout: The limit for a request with its retries, in seconds or as a timedelta. The wait of an acquire
-                does not count. After it, the client takes up to 2 s more to find the cause for the error.
+                does not count. After a timeout, the client takes up to 2 s more to diagnose the cause.
             ca: The PEM file with the CA of the nodes' certificates. It enables TLS. Default: LEASEHOLD_CA.
             cert: The PEM file with this client's certificate. Default: LEASEHOLD_CERT.
             key: The PEM file with the key of that certificate. Default: LEASEHOLD_KEY.
@@ -100,7 +100,7 @@ class LeaseHandle:
     def should_stop(self) -> bool:
         """Returns whether the holder has received a stop notice. If so, save the state of the work, and release.
 
-        It comes when the remaining validity drops to `notice`, after `max_hold`, and on loss or release. It
+        The notice comes when the remaining validity drops to `notice`, after `max_hold`, and on loss or release. It
         is final. `check` and fenced writes work until the lease is lost. This call reads the clock, and sends nothing.
         """
         return any(native.should_stop() for native in self._natives)

@@ -50,7 +50,7 @@ class _Waiters:
             # In a forked child, each inherited call wakes up and fails.
             self._wake(list(self.wakers) if keys is None else keys)
         except BaseException:
-            # A signal handler has raised, so keys may be lost.
+            # Wake all calls, because an exception from a signal handler may have lost some keys.
             self._wake(list(self.wakers))
             raise
 

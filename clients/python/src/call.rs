@@ -89,7 +89,7 @@ pub(crate) fn finish() -> Option<Call> {
 }
 
 /// Runs a future as a task, because its timeouts must not expire while Python waits for the GIL.
-/// The task starts at the first poll, and ends when the result is dropped.
+/// The task starts at the first poll, and is aborted when the returned future is dropped.
 pub(crate) async fn as_task<T: Send + 'static>(
     future: impl Future<Output = T> + Send + 'static,
 ) -> T {
@@ -185,7 +185,7 @@ impl Wake for ThreadWaker {
 #[pyclass(frozen)]
 pub(crate) struct Inbox(Local<Arc<Queue>>);
 
-/// The pipe holds one byte for all keys, so it is never full.
+/// The pipe holds at most one byte, however many keys are queued, so it is never full.
 struct Queue {
     keys: Mutex<Vec<u64>>,
     reader: PipeReader,

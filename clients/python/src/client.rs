@@ -179,7 +179,7 @@ impl Client {
         let (shared, process) = (Arc::clone(self.0.get()?), Process::current()?);
         shared.flush.get_or_init(|| {
             let client = shared.client.clone();
-            // After a failure, the claims end with their ttl.
+            // If the flush fails, the claims expire after their ttl.
             process.defer(async move { _ = client.flush().await })
         });
         Ok(shared)
@@ -204,7 +204,8 @@ async fn mention_own_lease(client: &library::Client, mut failure: Failure) -> Fa
 
 type NextLeader = Arc<Mutex<JoinSet<Result<Option<library::Leader>, Error>>>>;
 
-/// The task that waits for the next leader outlives a cancelled call, so that no change is lost.
+/// Observes a resource. The task that waits for the next leader outlives a cancelled call, so that
+/// no change is lost.
 #[pyclass(frozen)]
 pub(crate) struct Observer {
     state: Local<(Arc<Mutex<library::Observer>>, NextLeader, Arc<Servers>)>,

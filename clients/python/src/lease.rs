@@ -22,7 +22,8 @@ pub(crate) struct Shared {
     pub(crate) flush: OnceLock<Deferred>,
 }
 
-/// The fields are copies, because a forked child must not touch the guard.
+/// A lease for Python. The fields are copied from the guard, because a forked child must not touch
+/// the guard.
 #[pyclass(frozen)]
 pub(crate) struct Lease {
     #[pyo3(get)]
@@ -40,7 +41,8 @@ pub(crate) struct Lease {
     held: Local<Arc<SharedGuard>>,
 }
 
-/// A guard whose drop only stops the renewals, because the work may continue without the object.
+/// A guard whose drop stops the renewals but does not release the lease, because the work may
+/// outlive the Python object.
 pub(crate) struct SharedGuard {
     guard: Option<Arc<LeaseGuard>>,
     shared: Arc<Shared>,
@@ -112,8 +114,9 @@ impl Lease {
     }
 }
 
-/// Warns if the lease is still valid, except during interpreter shutdown. A `__del__` would run
-/// Python code for every lease, and Python ignores exceptions that a signal handler raises there.
+/// Warns if the lease is still valid, except during interpreter shutdown. This is not a `__del__`
+/// method, because that would run Python code for every lease, and Python ignores exceptions that a
+/// signal handler raises in `__del__`.
 impl Drop for Lease {
     fn drop(&mut self) {
         if self.is_shard || self.valid().is_err() || is_exiting() {
@@ -194,7 +197,7 @@ fn wait_for_any(leases: &Leases<'_>, seconds: f64, wanted: fn(&LeaseState) -> bo
         if !is_reached() {
             let mut changes: Vec<_> = leases.iter().map(|held| held.guard().changes()).collect();
             let any = select_all(changes.iter_mut().map(|it| Box::pin(it.wait_for(wanted))));
-            // The result comes from the clock in both cases, because a timer can fire late.
+            // Read the state again even after a timeout, because a timer can fire late.
             let _ = timeout(duration(seconds), any).await;
         }
         Ok(is_reached())

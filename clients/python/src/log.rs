@@ -49,7 +49,7 @@ impl Log {
         });
     }
 
-    /// Moves each warning to a call as soon as it arrives.
+    /// Moves each warning into `warnings` as soon as it arrives.
     pub(crate) async fn forward(&self, warnings: &Warnings) -> Infallible {
         let mut queue = self.0.subscribe();
         loop {

@@ -103,7 +103,8 @@ impl Process {
         Ok(process)
     }
 
-    /// Runs `work` when the result is dropped, or at the exit. [`announce_exit`] waits for it.
+    /// Runs `work` when the returned value is dropped, or at interpreter exit. [`announce_exit`]
+    /// waits for it.
     pub(crate) fn defer(&self, work: impl Future<Output = ()> + Send + 'static) -> Deferred {
         let ((deferred, dropped), mut exit) = (oneshot::channel(), self.exit.subscribe());
         self.runtime.spawn(async move {

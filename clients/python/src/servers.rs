@@ -95,7 +95,7 @@ impl Servers {
         }
     }
 
-    /// Returns whether a check is due. Only one of the calls that wait gets true.
+    /// Returns whether an outage check is due. Returns true to only one of the waiting calls.
     fn begin_check(&self) -> bool {
         let (mut next, now) = (self.next_check.lock(), Instant::now());
         let is_due = *next <= now;

@@ -70,7 +70,8 @@ impl Shards {
 
 #[pymethods]
 impl Shards {
-    /// The result is whether a shard was granted in time. Then [`Self::take`] returns it.
+    /// Waits for a shard. The call yields true if one was granted in time, and [`Self::take`] then
+    /// returns it.
     fn wait_grant(&self, seconds: f64) -> PyResult<Call> {
         let worker = Arc::clone(self.0.get()?);
         logging_call(async move {

@@ -112,8 +112,8 @@ impl FencedStore {
         Ok(Call::spawn(servers.explain(async move { Ok(fenced.write(mutations).await?.revision) })))
     }
 
-    /// The result is `None` if the run is done. Otherwise it is a second call, which records the
-    /// run. Python does the work between the two.
+    /// The call yields `None` if the run is already recorded as done. Otherwise it yields a second
+    /// call, which records the run. Python does the work between the two calls.
     fn once(&self, run: String) -> PyResult<Call> {
         let (fenced, servers) = self.0.get()?.clone();
         let ((begin, begun), (finish, finished)) = (oneshot::channel(), oneshot::channel());

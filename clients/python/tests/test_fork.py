@@ -17,7 +17,7 @@ def test_a_child_does_not_end_the_lease_of_its_parent(start, ending):
         with Client() as client, client.acquire(resource) as lease:
             if child := os.fork():
                 print("status", os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
-                # A request on the same stream, so that a release of the child would come before it.
+                # This request uses the same stream, so a release sent by the child would arrive before it.
                 raises(Held, lambda: client.acquire(resource))
             else:
                 {ending}

@@ -100,6 +100,6 @@ def test_waiting_calls_log_one_warning_per_client_and_only_during_an_outage(clus
 
     with client.acquire(resource):
         asyncio.run(asyncio.wait_for(main(), 30))
-    # A busy machine can delay the status of the nodes.
+    # Ignore "no answer" warnings about the nodes, because a busy machine can delay their status.
     [warning] = [message for message in caplog.messages if cluster.store in message or "no answer" not in message]
     assert f"not a lease node ({cluster.store})" in warning

@@ -1,4 +1,4 @@
-"""Conditions, runs and grants. Each test with the fixture `api` runs with the blocking store and with asyncio."""
+"""Conditional writes, `once` and grants. Each test with the fixture `api` runs with `Store` and `AsyncStore`."""
 
 import asyncio
 import json

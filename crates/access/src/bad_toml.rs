@@ -3,8 +3,8 @@
 
 use serde::de::DeserializeOwned;
 
-/// TOML with a syntax error, or a wrong key or type. The error includes the position and the key,
-/// but never a value.
+/// A TOML error: bad syntax, a wrong key or a wrong type. The error includes the position and the
+/// key, but never a value.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct BadToml(String);

@@ -58,7 +58,7 @@ pub enum Scope<'a> {
     Somewhere,
     /// The server as a whole.
     Server,
-    /// The whole server, for calls that accept any permission.
+    /// Any resource with any permission: every rule that matches the principal allows the call.
     Anything,
 }
 

@@ -48,7 +48,7 @@ impl Principal {
     /// An unauthenticated client.
     pub const ANONYMOUS: Self = Self(None);
 
-    /// The owner of a certificate: the first URI in it, else the first DNS name, else the common
+    /// The principal of a certificate: its first URI, else its first DNS name, else its common
     /// name. This function does not verify the certificate.
     pub fn from_certificate(certificate: &CertificateDer<'_>) -> Result<Self, BadCertificate> {
         let read = EndEntityCert::try_from(certificate)
@@ -61,7 +61,7 @@ impl Principal {
         Ok(Self::new(&name)?)
     }
 
-    /// Parses a name in the syntax of the access file.
+    /// Parses a principal name as written in the access file, such as `cn:worker`.
     ///
     /// # Errors
     /// [`BadField`] if the name has no known source, is too long, or has invisible characters.

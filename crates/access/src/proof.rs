@@ -7,12 +7,12 @@ use ring::digest::{SHA256, digest};
 use ring::hmac;
 use subtle::ConstantTimeEq;
 
-/// The grant that a proof attests to.
+/// The fields of a grant that a proof signs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Grant<'a> {
     /// The cluster that granted the lease.
     pub cluster_id: &'a str,
-    /// The resource or slot, by the name under which stores fence it.
+    /// The name that stores fence: a resource name, or a slot name such as `pool#3`.
     pub resource: &'a str,
     /// The token of the lease.
     pub token: u64,
@@ -39,7 +39,7 @@ pub enum BadGrantKeys {
 }
 
 impl GrantKeys {
-    /// Reads a file with one key in each line: 64 hexadecimal digits. Empty lines and lines that
+    /// Parses a key file: one key of 64 hexadecimal digits per line. Empty lines and lines that
     /// begin with `#` are skipped.
     ///
     /// # Errors

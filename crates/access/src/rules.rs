@@ -128,7 +128,7 @@ impl Rules {
         })
     }
 
-    /// The resources of all rules that give `principal` this permission.
+    /// The resource patterns of all rules that give `principal` this permission.
     pub fn resources_of(&self, principal: &Principal, permission: Permission) -> Vec<String> {
         let rules = self.rules.iter().filter(|rule| {
             rule.may.contains(&permission) && rule.principals.iter().any(|it| it.matches(principal))
@@ -136,7 +136,7 @@ impl Rules {
         rules.flat_map(|rule| rule.resources.iter().cloned()).collect()
     }
 
-    /// The owner of a bearer token.
+    /// The principal that a bearer token authenticates.
     pub fn owner_of(&self, token: &BearerHash) -> Option<&Principal> {
         // The comparison need not be constant-time, because an attacker cannot choose the hash of a
         // token.

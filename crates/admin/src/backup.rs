@@ -25,7 +25,7 @@ use crate::store::unsupported;
 
 /// One backup message may contain several values of 1 MiB.
 const MESSAGE_BYTES_MAX: usize = 8 << 20;
-/// Shorter than the interval of the store's keepalive pings.
+/// The heartbeat interval. It must be shorter than the interval of the store's keepalive pings.
 const HEARTBEAT: Duration = Duration::from_secs(2);
 
 impl Admin {
@@ -90,11 +90,11 @@ impl Admin {
         }?)
     }
 
-    /// Passes all values of the store at `address` to `write`, in parts. Returns the state of the
-    /// store at the moment of the backup.
+    /// Passes all values of the store at `address` to `write`, in parts. Returns the store's state
+    /// at the time of the backup.
     ///
-    /// The request timeout acts as an idle timeout. It does not limit the time for a part or for
-    /// `write`.
+    /// The request timeout acts as an idle timeout. It does not limit how long receiving a part or
+    /// calling `write` may take.
     pub async fn back_up_store<E: From<Error>>(
         &self,
         address: &str,
@@ -144,8 +144,8 @@ impl Admin {
     }
 
     /// Sends cheap calls so that the store does not send keepalive pings. On a slow link, a ping
-    /// would wait behind the backup until its timeout closes the connection. For the same reason,
-    /// `channel` must not send pings either.
+    /// would be queued behind the backup data and time out, which closes the connection. For the
+    /// same reason, `channel` must not send pings either.
     async fn send_heartbeats(&self, channel: Channel) -> Infallible {
         let (mut calls, mut due) = (FuturesUnordered::new(), self.config.runtime.sleep(HEARTBEAT));
         loop {

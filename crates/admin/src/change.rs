@@ -38,8 +38,8 @@ impl Admin {
         admin.commit_if_needed(list, &[], remove.as_slice(), progress).await
     }
 
-    /// Replaces a member by the node at `address`, or else by a new node with the member's name or
-    /// address.
+    /// Replaces a member with the node at `address`. If `address` is `None`, uses the new node that
+    /// has the member's name or address.
     pub async fn replace_member(
         &self,
         member: &str,
@@ -85,7 +85,7 @@ impl Admin {
         old.client_address.clone()
     }
 
-    /// Makes the member `to`, or any other one, the leader.
+    /// Transfers leadership to the member `to`, or to any other voter if `to` is `None`.
     pub async fn transfer_leader(&self, to: Option<&str>) -> Result<Transfer, Error> {
         let (admin, progress) = (self.pinned_to_cluster().await?, &mut self.progress());
         let mut list = admin.membership(progress).await?;
@@ -104,8 +104,8 @@ impl Admin {
             return Err(Error::Usage(format!("{why}; only a voter can become the leader")));
         }
         let (began, timeout) = (self.now(), self.timeout());
-        // A member other than the target can win the election, so only the next confirmed leader
-        // counts.
+        // A member other than the target can win the election, so check the next confirmed leader,
+        // and retry if needed.
         loop {
             let NodeConnection { report: NodeReport { name, node_id, .. }, channel } = list.leader;
             if is_wanted(node_id) {
@@ -126,7 +126,7 @@ impl Admin {
         }
     }
 
-    /// Commits a change, unless `list` shows that it is done.
+    /// Commits a membership change, unless `list` shows that it is already done.
     async fn commit_if_needed(
         &self,
         list: Membership,
@@ -225,8 +225,8 @@ fn replaced_ids(
     was_removed: bool,
     (address, new): &NodeInfo,
 ) -> Result<Vec<u64>, Error> {
-    // The new node often has the old name. A learner left by an interrupted command can also have
-    // that name.
+    // The new node often has the old member's name. A learner left by an interrupted command can
+    // also have that name.
     let old = || members.iter().copied().filter(|member| member.node_id != new.node_id);
     unique_member(text, &old().filter(|member| member.is_voter).collect::<Vec<_>>())?;
     let is_leaving = |member: &Member| list.leavers.iter().any(|one| one.node_id == member.node_id);

@@ -16,7 +16,7 @@ use crate::handle::{Admin, AdminService};
 use crate::node::NodeReport;
 
 impl Admin {
-    /// The settings of the cluster, written as in a config file.
+    /// The settings of the cluster, with values in config file syntax.
     pub async fn settings(&self) -> Result<BTreeMap<String, String>, Error> {
         self.set("", "").await
     }
@@ -50,8 +50,8 @@ impl Admin {
         Ok(Revision(call.await?.revision))
     }
 
-    /// Fails if `token` belongs both to a dead reader's lock-delay and to live readers. A forced
-    /// release would also end the live leases, and skip their lock-delays.
+    /// Fails if one shared lease with `token` is in lock-delay while others are still held. A
+    /// forced release would also end the live leases, and skip their lock-delays.
     async fn refuse_if_readers_hold(&self, name: &str, token: FencingToken) -> Result<(), Error> {
         let status = self.client()?.get(name).await?;
         let is_held = status.lease.is_some_and(|lease| lease.standing == Standing::Held { token });
@@ -67,9 +67,9 @@ impl Admin {
 
     /// Sends a request to any member, with retries.
     ///
-    /// Only one attempt at a time carries the request, because the second of two forced releases
-    /// would be refused. An attempt first asks for the status, so a hung node does not block other
-    /// attempts.
+    /// A mutex lets only one attempt at a time send the request, because a duplicate forced release
+    /// would be refused. Each attempt asks for the node's status before it takes the mutex, so that
+    /// a hung node does not block other attempts.
     pub(crate) async fn call_any_member<
         R: Clone,
         T,

@@ -22,10 +22,10 @@ const TOKENS_SKIPPED: u64 = 1 << 40;
 /// The initial state of a new cluster.
 #[derive(Clone, Debug, Default)]
 pub struct InitOptions {
-    /// Every token is larger than this.
+    /// Every token of the new cluster is larger than this.
     pub above: u64,
-    /// The first token is `above` + 1, and the clocks are ignored. Only for clusters whose tokens
-    /// no store has seen before.
+    /// If true, the first token is `above` + 1 instead of being derived from the wall clocks. Only
+    /// for clusters whose tokens no store has seen before.
     pub ignores_clock: bool,
     /// How long the new cluster waits before it grants leases.
     pub grace_period: Duration,
@@ -62,8 +62,8 @@ impl InitOptions {
         )))
     }
 
-    /// The token of the first grant. It is derived from the latest of all clocks, and the clocks
-    /// must agree.
+    /// The token of the first grant. It is derived from the wall clock that is furthest ahead.
+    /// Fails if the clocks differ by more than a minute.
     fn first_token(&self, nodes: &[NodeInfo]) -> Result<u64, Error> {
         let after = self.above.saturating_add(1);
         if self.ignores_clock {
@@ -99,9 +99,9 @@ impl InitOptions {
 }
 
 impl Admin {
-    /// Initialises a cluster of the nodes at these addresses, and waits until it has a leader. If
-    /// they are the members of a cluster already, this changes nothing. The endpoints may point to
-    /// an existing cluster.
+    /// Initialises a cluster from the nodes at these addresses, and waits until it has a leader.
+    /// Does nothing if the nodes already form a cluster. The endpoints may point to an existing
+    /// cluster.
     pub async fn init(
         &self,
         addresses: &[String],
@@ -172,7 +172,7 @@ impl Admin {
 
     /// Fails if one of these nodes has taken over the address of a member of the cluster at the
     /// endpoints. A new cluster at that address would serve the same clients. A cluster that has
-    /// lost its majority may be replaced, but only after a grace period or a restore.
+    /// lost its majority may be replaced, but only with a grace period or from a backup.
     async fn refuse_emptied_members(
         &self,
         leader: Option<NodeConnection>,
@@ -212,7 +212,7 @@ impl Admin {
         Ok(())
     }
 
-    /// Asks the nodes to initialise the cluster, in the order of their ids. So two concurrent
+    /// Asks one node to initialise the cluster. Tries the nodes in id order, so that two concurrent
     /// commands ask the same node.
     async fn start_init(
         &self,

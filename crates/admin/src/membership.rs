@@ -30,7 +30,7 @@ pub struct ClusterMembers {
 pub(crate) struct Membership {
     pub(crate) leader: NodeConnection,
     pub(crate) members: Vec<Member>,
-    /// The nodes whose removal was started most recently, oldest first.
+    /// The nodes that were recently removed or are being removed, oldest first.
     pub(crate) leavers: Vec<Member>,
 }
 

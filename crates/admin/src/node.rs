@@ -156,7 +156,7 @@ impl NodeReport {
     }
 }
 
-/// A node's status, and the connection on which it came. Further calls use this connection, because
+/// A node's status, and the connection that returned it. Further calls use this connection, because
 /// a new one needs another DNS lookup, and a load balancer may route it to another node.
 #[derive(Clone, Debug)]
 pub(crate) struct NodeConnection {
@@ -227,9 +227,8 @@ impl Admin {
         Err(Error::NoAnswer(why))
     }
 
-    /// Commits a log entry through the node on `channel`, and returns how long that took and the
-    /// revision. The entry renews an unused request id, because that changes nothing and needs no
-    /// permission.
+    /// Commits a log entry through the node on `channel`, and returns the latency and the revision.
+    /// The entry renews an unused request id, because that changes nothing and needs no permission.
     pub(crate) async fn test_commit(&self, channel: Channel) -> Result<(Duration, u64), Error> {
         let id = self.config.random.draw().to_vec();
         let request = RenewRequest { tokens: Vec::new(), request_ids: vec![id.into()] };
@@ -240,7 +239,8 @@ impl Admin {
     }
 }
 
-/// How much longer to wait for stragglers, after the decisive responses took `measured`.
+/// How much longer to wait for slow servers once enough responses have arrived. `measured` is how
+/// long those responses took.
 pub(crate) fn straggler_wait(measured: Duration) -> Duration {
     Duration::from_secs(1) + measured * 2
 }

@@ -1,8 +1,8 @@
-//! Polls for a state of the servers, and reports progress.
+//! Polls the servers until they reach a wanted state, and reports progress.
 //!
-//! Every wait is bounded: an operation may spend at most the timeout in each state, in total.
-//! Messages that differ only in their numbers count as one state. So neither a growing count nor
-//! two alternating errors count as progress.
+//! Every wait is bounded: an operation may spend at most the timeout in each state, in total. A
+//! state is identified by its progress message, ignoring digits. So neither a growing count nor two
+//! alternating errors count as progress.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,8 +18,8 @@ use crate::error::Error;
 /// The minimum interval between messages that differ only in their numbers.
 const REPORT_EVERY: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// New members may take this multiple of the timeout to catch up, because a large snapshot shows no
-/// progress until its end.
+/// New members may take this multiple of the timeout to catch up, because the transfer of a large
+/// snapshot shows no progress until it ends.
 const CATCH_UP_TIMEOUTS: u32 = 3;
 
 /// Tracks and reports the progress of one operation.
@@ -61,7 +61,7 @@ impl Progress {
     }
 
     /// Like [`Self::wait`], while a membership change is in progress. `behind` is the number of log
-    /// entries that new members lack. Each new minimum is progress.
+    /// entries that new members lack. Each new minimum of `behind` restarts the timeout.
     pub(crate) async fn wait_for_change(
         &mut self,
         state: String,

@@ -21,7 +21,7 @@ pub struct MarkReset {
     pub resource: String,
     /// The smallest token that can write now.
     pub token: u64,
-    /// False if the old high-water mark was not blocking valid tokens.
+    /// False if no reset was needed, because the old high-water mark did not block valid tokens.
     pub was_needed: bool,
 }
 
@@ -79,7 +79,7 @@ impl Admin {
     /// Binds an unbound store to the cluster that [`init`](Self::init) has just returned. Returns
     /// false without binding if the store may have lost high-water marks of that cluster.
     ///
-    /// `before` is the store's status from before that call.
+    /// `before` is the store's status from before the call to `init`.
     pub async fn bind_new_store(
         &self,
         store: &StoreClient,
@@ -88,7 +88,8 @@ impl Admin {
     ) -> Result<bool, Error> {
         let admin = self.with_endpoints(addresses, &cluster.cluster_id);
         let NodeInfoResponse { first_token, grace_period_ms, .. } = admin.any_node_info().await?;
-        // A grace period implies that an earlier cluster was lost. Its store may have a backup.
+        // A grace period implies that an earlier cluster was lost. Its store may have to be
+        // restored from a backup.
         if !cluster.changed
             && (grace_period_ms > 0 || admin.backup().await?.next_token > first_token)
         {
@@ -190,8 +191,8 @@ impl Admin {
         store: &StoreClient,
         resource: &str,
     ) -> Result<MarkReset, Error> {
-        // The read fails if the store belongs to another cluster, because their tokens are not
-        // comparable.
+        // Pin the cluster id, so that the read fails if the store belongs to another cluster.
+        // Tokens of different clusters are not comparable.
         let client = self.client()?;
         let store = store_with_cluster_id(store, client.cluster_id().await?);
         // Read the reset count and the high-water mark before acquiring the lease. The store
@@ -199,7 +200,8 @@ impl Admin {
         // token. A read of any key returns the mark.
         let StoreStatus { mark_resets, floor, .. } = store.status().await?;
         let mark = store.get(resource, "mark", None).await?.mark;
-        // No client can choose its slot, but an exclusive lease keeps all slots empty.
+        // A client cannot ask for a specific slot. So acquire the whole resource exclusively, which
+        // keeps all slots empty.
         let whole = resource_of_slot(resource).unwrap_or(resource);
         let lease = client.acquire(whole).wait(self.timeout()).await?;
         let (resource, token) = (resource.to_owned(), lease.token().get());
@@ -207,7 +209,8 @@ impl Admin {
         let request = pb::ResetMarkRequest { resource: resource.clone(), from, token, mark_resets };
         let reset =
             call_any_store(&store, request, |mut to, it| async move { to.reset_mark(it).await });
-        // A reset cannot lower the floor. Send it anyway, so that the store reports the reason.
+        // A reset cannot help if the floor is above the token. Send it anyway, so that the store's
+        // refusal explains this.
         let was_needed = mark.token.max(floor) > token;
         let done = if was_needed { reset.await.map(drop) } else { Ok(()) };
         // If the release fails, the lease expires.
@@ -216,7 +219,8 @@ impl Admin {
     }
 }
 
-/// `status` must have been read before `floor`.
+/// Sends the adopt request. The caller must read `status` from the store before it gets `floor`
+/// from the cluster.
 async fn send_adopt(
     store: &StoreClient,
     status: &StoreStatus,

@@ -77,8 +77,8 @@ fn tls_error(cause: Cause<'_>, is_encrypted: bool) -> Option<Error> {
         Some(InvalidMessage(_) | AlertReceived(AlertDescription::UnexpectedMessage)) => {
             found("the server does not use TLS", "omit --ca")
         }
-        // HTTP/2 keeps only the kind of an error, and the TLS alert for a bad client certificate
-        // arrives after the handshake.
+        // The TLS alert for a bad client certificate arrives after the handshake. So it passes
+        // through the HTTP/2 layer, which keeps only the `io::ErrorKind`.
         Some(AlertReceived(_)) | None if error.kind() == io::ErrorKind::InvalidData => {
             found("the server requires a valid client certificate", "pass --cert and --key")
         }

@@ -1,4 +1,4 @@
-//! Converts claims and events to protobuf messages, and claims back.
+//! Converts claims to and from protobuf messages, and events to protobuf messages.
 
 use bytes::Bytes;
 use leasehold_types::{
@@ -41,7 +41,7 @@ pub fn kind_to_wire(kind: LeaseKind) -> (i32, u32) {
     }
 }
 
-/// Converts the fields `kind` and `slots`.
+/// Converts the fields `kind` and `slots` to the kind of a lease.
 ///
 /// # Errors
 /// [`BadField`] for an unknown kind, or if `slots` is missing for the kind SLOT or set for another

@@ -1,4 +1,5 @@
-//! The gRPC codecs: protobuf, and between nodes protobuf followed by a CRC-32C checksum.
+//! The gRPC codecs. Clients use plain protobuf. Between nodes, each message also has a CRC-32C
+//! checksum.
 //!
 //! HTTP/2 and gRPC have no checksum, and the checksum of TCP has only 16 bits. A flipped bit in a
 //! batch could therefore reach a follower. Two nodes would then apply different commands under the
@@ -18,7 +19,7 @@ const CHECKSUM_BYTES: usize = 4;
 const FIRST_BUFFER_BYTES: usize = 512;
 /// A stream sends its ready messages together, up to this size. This is tonic's default.
 const CHUNK_BYTES: usize = 32 << 10;
-/// The maximum bytes that a decoded message retains for unknown or duplicate fields.
+/// Maximum memory that a decoded message may waste on unknown or duplicate fields, in bytes.
 const PADDING_MAX: usize = 1 << 10;
 
 /// Encodes a message and appends its checksum.
@@ -36,9 +37,9 @@ pub fn unseal<M: Message + Default>(mut sealed: Bytes) -> Option<M> {
     (crc32c::crc32c(&message) == sealed.get_u32_le()).then(|| M::decode(message).ok()).flatten()
 }
 
-/// Decodes a message without retaining excess memory, which the limits would not count. Otherwise a
-/// duplicate field would keep the capacity of its longer copy, and a `bytes` field would pin the
-/// whole encoded message.
+/// Decodes a message, and frees the memory of unknown and duplicate fields, because the memory
+/// limits do not count it. Otherwise a field that was sent twice would keep the buffer of its
+/// longer value, and a `bytes` field would keep the whole encoded message in memory.
 fn decode_compact<M: Message + Default>(bytes: Bytes) -> Result<M, DecodeError> {
     let length = bytes.len();
     let message = M::decode(bytes)?;

@@ -9,7 +9,7 @@ impl HistoryRequest {
     /// The maximum value of a request's `limit`.
     pub const LIMIT_MAX: u32 = 1_000;
 
-    /// Checks the fields, and replaces an absent `to_ms` by the largest time.
+    /// Checks the fields, and replaces an absent `to_ms` by the maximum value.
     pub fn checked(self) -> Result<Self, BadField> {
         if self.limit > Self::LIMIT_MAX {
             return Err(BadField::new("limit", self.limit.to_string(), "0 to 1,000"));

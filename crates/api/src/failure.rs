@@ -1,9 +1,9 @@
 //! The wire format of a [`Problem`]: a gRPC status with `google.rpc` details, or a `Failure`
 //! message inside a stream.
 //!
-//! Both have the same five fields, and convert back into the original problem. Any other status,
-//! from a proxy or the gRPC library, becomes an unknown outcome, because it does not tell whether
-//! the request was applied.
+//! Both forms have the same five fields, and can be converted back into the original problem. Any
+//! other status, from a proxy or the gRPC library, becomes an unknown outcome, because it does not
+//! tell whether the request was applied.
 
 use std::collections::HashMap;
 use std::error::Error;

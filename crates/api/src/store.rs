@@ -28,7 +28,8 @@ pub(crate) fn check_encoded<M: 'static>(message: &[u8]) -> Result<(), BadField> 
     }
 }
 
-/// Counts the nested fields with these numbers, up to the first error.
+/// Counts the occurrences of a nested field. `path` has one field number per nesting level. Stops
+/// at the first decoding error.
 fn count_fields(mut message: &[u8], path: &[u32]) -> usize {
     let Some((wanted, inner)) = path.split_first() else { return 1 };
     let mut count = 0;

@@ -5,8 +5,8 @@
 //! kill ([`KillableCluster`]).
 //!
 //! Reading order: [`load`] schedules operations, [`recorder`] counts them, [`floor`] measures the
-//! limit of the machine, and [`locks`] has the traits for measuring other systems. Then one file
-//! per workload, and [`mod@report`].
+//! machine's minimum commit latency, and [`locks`] has the traits for measuring other systems. Then
+//! one file per workload, and [`mod@report`].
 //!
 //! A run never retries an operation. It counts a failure instead.
 

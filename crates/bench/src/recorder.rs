@@ -38,7 +38,7 @@ pub(crate) fn outcome<T>(result: &Result<T, OpError>) -> &'static str {
 /// Counts and latencies. Many clients can record at the same time.
 #[derive(Debug, Default)]
 pub struct Recorder {
-    /// Only operations that are due in this window are recorded. `None`: all.
+    /// Only operations that are due in this window are recorded. `None` records all operations.
     pub(crate) window: Option<Window>,
     counters: Mutex<BTreeMap<(&'static str, &'static str), Counter>>,
 }

@@ -22,7 +22,8 @@ pub struct Report {
 pub struct Setup {
     /// The workload.
     pub workload: Workload,
-    /// A value of `--over`, or a name for another system's connections. Absent for the floor.
+    /// The transport: a value of `--over`, or the name of another system. Absent for the `floor`
+    /// workload.
     pub over: Option<&'static str>,
     /// Number of clients.
     pub clients: usize,

@@ -23,7 +23,7 @@ use crate::time::{Clock, MachineClock};
 #[derive(Debug)]
 pub(crate) struct Run {
     pub(crate) workload: Workload,
-    /// Name of the connections in the report: a value of `--over`, or a name for another system.
+    /// The transport's name in the report: a value of `--over`, or the name of another system.
     pub(crate) transport: &'static str,
     pub(crate) settings: Settings,
     pub(crate) target: Target,
@@ -80,7 +80,7 @@ impl Run {
         Ok(links)
     }
 
-    /// Creates a client of the client library.
+    /// Creates a `leasehold_client::Client`.
     pub(crate) fn library_client(&self) -> Result<leasehold_client::Client, Error> {
         let config = ClientConfig {
             endpoints: self.target.endpoints.clone(),
@@ -153,8 +153,8 @@ pub(crate) async fn in_parallel<T: Send + 'static>(
 /// A resource that one client repeatedly acquires and releases.
 ///
 /// After a failed request, the client may hold a lease without knowing it: an orphaned lease. Until
-/// it expires, the cluster refuses every new request for the resource, which would distort the
-/// figures. So the client continues with a new resource name.
+/// that lease expires, the cluster refuses every new request for the resource, which would distort
+/// the figures. So the client continues with a new resource name.
 #[derive(Clone, Debug)]
 pub(crate) struct OwnResource {
     base: String,

@@ -24,7 +24,8 @@ pub enum Workload {
     Renew,
     /// Hold many leases for --duration, and renew each every third of its ttl
     Hold,
-    /// Let many leases expire at the same time: the delay between a deadline and its expiry event
+    /// Let many leases expire at the same time, and measure the delay from each deadline to its
+    /// expiry event
     Expire,
     /// Like handover; use it with many --clients to measure a long queue
     Queue,

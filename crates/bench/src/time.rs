@@ -15,7 +15,8 @@ pub trait Clock: Clone + Send + Sync + 'static {
     /// The time since the start of the run.
     fn now(&self) -> Duration;
 
-    /// Completes when the run has lasted for `at`. Completes immediately if it already has.
+    /// Sleeps until `at`, measured from the start of the run. Completes immediately if that time
+    /// has passed.
     fn until(&self, at: Duration) -> impl Future<Output = ()> + Send;
 }
 

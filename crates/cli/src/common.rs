@@ -11,8 +11,8 @@ use crate::output::Format;
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Common options")]
 pub(crate) struct Common {
-    /// Whether the command has acquired its lease, or has begun its transfer. After that, a long
-    /// run time does not indicate an outage.
+    /// Whether the command has acquired its lease, or has begun to transfer a backup. After that, a
+    /// long run time does not indicate an outage.
     #[arg(skip)]
     pub(crate) is_under_way: Arc<AtomicBool>,
 
@@ -45,7 +45,7 @@ pub(crate) struct Common {
     #[arg(long, global = true, value_name = "FILTER")]
     pub(crate) log: Option<String>,
 
-    // This is the last field, because its heading would also apply to the fields after it.
+    // This is the last field, because its help heading would also apply to the fields after it.
     #[command(flatten)]
     pub(crate) tls: Tls,
 }

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use mimalloc::MiMalloc;
 
 /// A node frees the memory of a request within milliseconds, often on another thread. mimalloc is
-/// fast at this.
+/// fast for this allocation pattern.
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 

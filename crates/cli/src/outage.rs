@@ -38,7 +38,7 @@ async fn run_with_diagnosis(
     mut command: LocalBoxFuture<'_, Result<Exit, Failure>>,
 ) -> Result<Exit, Failure> {
     let delay = DIAGNOSIS_DELAY.min(common.timeout / 2);
-    // The first diagnosis times out together with the subcommand.
+    // Shorten the timeout, so that the first diagnosis ends at the same time as the subcommand.
     let shortened = Common { timeout: common.timeout - delay, ..common.clone() };
     let waits = || !common.is_under_way.load(Ordering::Relaxed);
     // With JSON output, stderr gets exactly one object: the final error.

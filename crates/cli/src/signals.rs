@@ -36,10 +36,11 @@ const TERMINATION: [Signal; 4] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal
 const RELOAD: [Signal; 3] = [Signal::HUP, Signal::USR1, Signal::USR2];
 
 /// How long to wait for a signal after the command has ended. A service manager signals all
-/// processes, and the command can be the first one that reacts.
+/// processes, so the command may exit before this process gets the signal.
 const LATE_SIGNAL: Duration = Duration::from_millis(20);
 
-/// The signals that were ignored when this process started. [`FORWARDED`] includes the other sets.
+/// The signals that were ignored when this process started. Only [`FORWARDED`] is checked, because
+/// it includes the other signal sets.
 static IGNORED: LazyLock<Vec<Signal>> = LazyLock::new(|| {
     os::ignored_signals(&FORWARDED).unwrap_or_else(|error| {
         say(&format!(

@@ -208,7 +208,8 @@ impl Demo {
 
 fn start_worker(name: &str) -> Result<Child> {
     let mut command = Command::new(env::current_exe()?);
-    // If the demo is killed, the kernel sends SIGHUP to a paused worker with its own process group.
+    // Use a separate process group, so that the kernel sends SIGHUP to a paused worker if the demo
+    // is killed.
     #[cfg(unix)]
     command.process_group(0);
     Ok(command.args(["worker", name]).stdin(Stdio::piped()).kill_on_drop(true).spawn()?)

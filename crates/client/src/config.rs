@@ -28,8 +28,8 @@ pub struct ClientConfig {
     /// Time limit for a request with its retries. The time that an acquire waits in the queue does
     /// not count. 1 ms to 1 h. Default: 10 s.
     pub request_timeout: Duration,
-    /// How long to wait for one node before the client also tries the next. A slow connection is
-    /// still used. 1 ms to 1 min. Default: 1 s.
+    /// How long to wait for one node before the client also tries the next. A connection that opens
+    /// later is still used. 1 ms to 1 min. Default: 1 s.
     pub connect_timeout: Duration,
     /// Source of clock readings. Default: the machine's clocks.
     #[doc(hidden)]

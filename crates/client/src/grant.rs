@@ -33,7 +33,8 @@ impl Grant {
         let resource = required_env_var("LEASEHOLD_RESOURCE", remedy)?;
         let text = required_env_var("LEASEHOLD_TOKEN", remedy)?;
         let bad = || BadField::new("LEASEHOLD_TOKEN", format!("{text:?}"), "a number, 1 or more");
-        // If a script has set another resource, the other variables belong to an outer `lock`.
+        // If `LEASEHOLD_FENCED_AS` is for another resource, it comes from an outer `leasehold
+        // lock`.
         let is_own = |name: &String| resource_of_slot(name).unwrap_or(name) == resource;
         let fenced_as = env_var("LEASEHOLD_FENCED_AS").filter(is_own);
         let kind = fenced_as.as_ref().and(env_var("LEASEHOLD_KIND"));

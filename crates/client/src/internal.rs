@@ -39,7 +39,7 @@ pub async fn call_store<T, Fut: Future<Output = Result<T, Error>>>(
     store: &StoreClient,
     attempt: impl Fn(Channel) -> Fut,
 ) -> Result<T, Error> {
-    // Stores with different databases are an error, because any of them can get the request.
+    // Fail if the stores have different databases, because any of the stores can get the request.
     store.database_id().await?;
     store.retrier().call(None, |link| attempt(link.channel), Fault::surely_not_applied).await
 }

@@ -37,8 +37,8 @@
 //! expired. No client library can prevent that. So the storage must refuse late writes: each write
 //! carries the **fencing token** of its lease, and the storage refuses a token smaller than the
 //! largest one it has seen. [`StoreClient::fenced`] does this with the Leasehold store. For your
-//! own storage, send [`LeaseGuard::token`] with every write and compare it there. Work that reads
-//! first must also send the token before the read, as `docs/databases.md` shows.
+//! own storage, send [`LeaseGuard::token`] with every write and compare it there. If the work reads
+//! before it writes, it must also send the token before the read, as `docs/databases.md` shows.
 //!
 //! # Beyond one exclusive lease
 //!

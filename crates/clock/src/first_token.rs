@@ -1,10 +1,10 @@
-//! The first token of a new cluster, from the wall-clock time.
+//! Derives the first token of a new cluster from the wall-clock time.
 //!
 //! Stores remember the tokens of earlier clusters, even if those clusters lost all their disks. So
-//! a new cluster must start above them. Its first token is the unix time in seconds times 2^20,
-//! plus the microseconds. A cluster issues fewer than a million tokens a second, so the tokens of
-//! every cluster that was initialised earlier are smaller. The result fits in 53 bits until the
-//! year 2242, so that every JSON reader keeps it exact.
+//! a new cluster must start with a larger token. Its first token is the unix time in seconds times
+//! 2^20, plus the microseconds. A cluster issues fewer than a million tokens a second, so the
+//! tokens of every cluster that was initialised earlier are smaller. The result fits in 53 bits
+//! until the year 2242, so JSON parsers that use 64-bit floats do not round it.
 //!
 //! No decision depends on the wall-clock time after the initialisation.
 

@@ -35,7 +35,8 @@ use std::time::Duration;
 pub use first_token::{clocks_differ, first_token_now, time_of_first_token, wall_clock_time};
 
 /// The values of all clocks at one moment. Only the difference between two readings has a meaning,
-/// and only if the machine was not restarted between them. They may come from different processes.
+/// and only if the machine was not restarted between them. The two readings may come from different
+/// processes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Reading {
     /// A clock that a time service may slew.

@@ -25,8 +25,8 @@ mod unix {
         [libc::CLOCK_MONOTONIC_RAW, libc::CLOCK_MONOTONIC, libc::CLOCK_BOOTTIME];
 
     /// According to Apple's clock_gettime(3), `MONOTONIC_RAW` continues during sleep, and
-    /// `UPTIME_RAW` is the same clock without the sleep. `MONOTONIC` is not used, because a time
-    /// service slews it.
+    /// `UPTIME_RAW` is the same clock, but stops during sleep. `MONOTONIC` is not used, because a
+    /// time service slews it.
     #[cfg(target_os = "macos")]
     const CLOCKS: [libc::clockid_t; 3] =
         [libc::CLOCK_UPTIME_RAW, libc::CLOCK_UPTIME_RAW, libc::CLOCK_MONOTONIC_RAW];

@@ -17,7 +17,8 @@ pub(crate) struct Claim {
     /// The owner. The claim counts against the owner's limits, and only the owner may use the
     /// token.
     pub(crate) caller: Caller,
-    /// The connection that the remembered request id is charged to after the claim ends.
+    /// The client's connection. After the claim ends, its remembered request id counts against this
+    /// connection.
     pub(crate) connection: ConnectionTag,
     /// The revision at which the claim's `Acquire` was applied. It is unique, and orders the queue.
     pub(crate) age: Revision,
@@ -180,9 +181,9 @@ impl Claim {
     }
 }
 
-/// The bytes of a claim beyond its fixed size: its strings, its [`Extra`] if it has `terms`, and
-/// its share of the resource's queue or holder table. There is a minimum, so that the byte limit
-/// also bounds the memory of many small claims.
+/// The bytes of a claim beyond its fixed size: its strings, its [`Extra`] if it has options
+/// (`terms`), and its entry in the resource's queue or holder table. The result has a minimum, so
+/// that the byte limit also bounds the memory of many small claims.
 #[inline(always)]
 pub(crate) fn variable_bytes(
     resource: &ResourceName,

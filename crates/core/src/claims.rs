@@ -1,10 +1,10 @@
 //! The live claims, with indexes by request id, token, resource and deadline. One type owns claims
 //! and indexes, so that they always agree (I3).
 //!
-//! Lookups use hash tables, because with a million claims a tree costs six more cache misses for
-//! each of the ten lookups in the life of a lease. Clients choose ids and names, and could choose
-//! many with the same hash. So each process has its own hash seed, and no result may depend on the
-//! order of a table.
+//! Lookups use hash tables, because with a million claims a tree costs six more cache misses per
+//! lookup. A lease needs ten lookups in its lifetime. Clients choose ids and names, and could
+//! choose many with the same hash. So each process has its own hash seed, and no result may depend
+//! on the order of a table.
 
 use alloc::collections::BTreeMap;
 use core::ops::Bound;
@@ -47,7 +47,7 @@ pub(crate) struct CallerUsage {
 
 pub(crate) struct Removal {
     pub(crate) claim: Claim,
-    /// Whether a waiter may now be granted. If so, the caller must perform the lock handoff.
+    /// Whether a waiter may now get the resource. If so, the caller must call `grant_to_waiters`.
     pub(crate) may_grant_next: bool,
 }
 
@@ -274,8 +274,8 @@ impl Claims {
         self.change(handle, |claim| claim.deadline = claim.deadline.max(deadline));
     }
 
-    /// Records a request from the client of a waiting claim. The request can extend the wait, which
-    /// counts from when the claim joined the queue. Does nothing for a lease.
+    /// Records a request from the client of a waiting claim. The request can raise the wait limit,
+    /// which is measured from when the claim joined the queue. Does nothing for a lease.
     pub(crate) fn record_contact(&mut self, handle: Handle, revision: Revision, asked: WaitLimit) {
         self.change(handle, |claim| {
             if let Phase::Waiting { wait, last_contact, .. } = &mut claim.phase {

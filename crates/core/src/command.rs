@@ -99,8 +99,8 @@ impl Command {
         matches!(self, Self::Renew(_))
     }
 
-    /// Upper bound of the command's size in a batch. Each renewal item counts as a whole command,
-    /// because their responses have the same size.
+    /// Upper bound of the command's size in a batch. Each item of a renewal counts as a whole
+    /// command, because its response is as large as that of a command.
     pub fn bytes_at_most(&self) -> usize {
         let variable = match self {
             Self::Acquire(Acquire { resource, holder, terms, principal, .. }) => {
@@ -123,8 +123,9 @@ impl Command {
     }
 }
 
-/// The caller that sets a note, with its permissions. They are part of the log entry, because the
-/// request has no resource name, and a follower may not know the claim yet.
+/// The caller that sets a note, with its permissions. The state machine checks these permissions,
+/// because the receiving node cannot: the request has no resource name, and a follower may not know
+/// the claim yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Author {
     /// The caller, which must own the claim.
@@ -188,7 +189,7 @@ pub struct ApplyResult {
     pub outcomes: Vec<Outcome>,
     /// Every change of a claim, in order of revision.
     pub events: Vec<Event>,
-    /// The renewed leases.
+    /// Statistics on the renewed leases.
     pub renewals: Renewals,
 }
 

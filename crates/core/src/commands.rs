@@ -54,8 +54,8 @@ impl LeaseState {
         Ok(Answer::Claim(self.answer(handle)))
     }
 
-    /// Refuses to mix slot claims with other kinds, because stores fence each slot under its own
-    /// name.
+    /// Refuses to mix slot claims and other claims on one resource, because stores fence each slot
+    /// under its own name.
     fn check_kind(&self, acquire: &Acquire, resource: &Resource) -> Result<(), Refusal> {
         let has_slots = self.claims.has_slots(resource);
         if acquire.terms.kind.is_slot() == has_slots {
@@ -207,9 +207,9 @@ impl LeaseState {
         let Some(before_last) = added.checked_sub(1) else { return Ok(()) };
         let (name, max) = ("claim_bytes_max", self.settings.claim_bytes_max);
         let (all, own) = (self.claims.bytes + before_last, own + before_last);
-        // Half of this limit is reserved for callers with low usage, not the usual quarter. One
-        // caller must be able to hold a million leases, but eight callers together must not grow a
-        // node beyond a gigabyte.
+        // Other limits reserve a quarter for callers with low usage, but this limit reserves half.
+        // One caller must be able to hold a million leases, but eight callers together must not
+        // make a node use more than a gigabyte of memory.
         let share = if own < max / 2 { share_of(max, all + max / 4) } else { max };
         Limit { all: (name, max), own: (name, share), unit: "bytes of claims" }.check(all, own)
     }
@@ -291,13 +291,13 @@ impl LeaseState {
     }
 
     /// The refusal if a client renews a request id that has no live claim. If the id is not
-    /// remembered either, the reason must be expiry, because clients renew only claims that they
-    /// believe are live.
+    /// remembered either, the claim is reported as expired, because clients renew only claims that
+    /// they believe are live.
     fn ended(&self, request: &RequestId) -> Refusal {
         Refusal::Ended { why: self.ended_ids.end_reason(request).unwrap_or(EndReason::Expired) }
     }
 
-    /// Ends the lease with exactly this token, never a newer one. An operator ends up to
+    /// Ends the lease with exactly this token, never a newer one. A forced release ends at most
     /// [`FORCED_ENDS_MAX`] shared leases.
     #[inline(always)]
     pub(crate) fn release(

@@ -2,7 +2,7 @@
 //!
 //! A delayed copy of an `Acquire` may arrive long after its claim has ended, or after its own
 //! `Cancel`. So ids are remembered, for a limited lease time and up to a limited number. An id that
-//! is already remembered keeps its place, so a retried `Cancel` evicts no other id.
+//! is already remembered is not added again, so a retried `Cancel` evicts no other id.
 //!
 //! When the table is full, it evicts from the largest [`Share`]: the oldest id of the connection
 //! with the most ids. So a client that ends a million claims a minute evicts its own ids, never
@@ -141,7 +141,8 @@ impl EndedIds {
     /// Adds an id, unless it is remembered already. If there are `max` ids, first evicts one from
     /// the largest share.
     pub(crate) fn remember(&mut self, id: EndedId, max: u64) {
-        // The id of a live claim is not remembered (I4).
+        // Skip the lookup for a claim that has just ended, because its id cannot be in the table
+        // yet (I4).
         if !id.was_claim && self.end_reason(&id.request).is_some() {
             return;
         }
@@ -208,7 +209,8 @@ impl EndedIds {
         let rank = Rank { len: 0, last_push: 0, connection: id.connection };
         let new = List { oldest: handle, youngest: handle, rank };
         let list = self.lists.entry((share, id.connection)).or_insert(new);
-        // Both lists often have the same tail, which saves one slab access.
+        // The list of all ids and this list often have the same tail. Then one slab access updates
+        // both.
         let is_same_end = before == Some(list.youngest);
         match before.map(|before| self.ids.get_mut(before)) {
             Some(last) => {
@@ -274,19 +276,19 @@ mod tests {
     use alloc::vec::Vec;
 
     impl EndedIds {
-        /// Breaks the index.
+        /// Corrupts the index.
         pub(crate) fn lose_an_id(&mut self, request: &RequestId) {
             let handle = self.by_request.find(&self.ids, request).expect("it is remembered");
             self.by_request.remove(&self.ids, handle, request);
         }
 
-        /// Breaks the list of a share.
+        /// Corrupts the list of a share.
         pub(crate) fn change_a_caller(&mut self, request: &RequestId) {
             let handle = self.by_request.find(&self.ids, request).expect("it is remembered");
             self.ids.get_mut(handle).id.caller = Caller::from_number(u64::MAX);
         }
 
-        /// Breaks the ranking.
+        /// Corrupts the ranking.
         pub(crate) fn clear_ranking(&mut self) {
             self.claims = Ranking::default();
         }

@@ -1,5 +1,5 @@
-//! The invariants, which hold between two batches. The simulator's oracles and reports use the same
-//! names.
+//! The invariants of the state machine. They hold after every batch. The simulator's oracles and
+//! reports use the same names.
 //!
 //! This module checks the properties that can be verified on a single state.
 //! [`LeaseState::restore`] refuses a snapshot that breaks one, and the tests check them after every
@@ -76,9 +76,9 @@ impl LeaseState {
         self.live().filter_map(Claim::token).all(|token| token < self.counters.next_token)
     }
 
-    /// Every claim is found by its keys, and each index has as many entries as there are claims. So
-    /// each claim is in each index exactly once. The token index has only the oldest lease of a
-    /// shared group.
+    /// Checks that every claim can be found by its keys, and that each index has as many entries as
+    /// there are claims. So each claim is in each index exactly once. The token index has only the
+    /// oldest lease of a shared group.
     fn indexes_mirror_the_claims(&self) -> bool {
         let claims = &self.claims;
         let resources = || claims.by_resource.values();
@@ -169,8 +169,7 @@ impl LeaseState {
     }
 
     /// Checks that an exclusive lease is the only one, shared leases have the same token, and slots
-    /// have different numbers below their limit. A claim in its lock-delay excludes the same claims
-    /// as its lease did.
+    /// have different numbers below their limit. A claim in lock-delay counts as a lease here.
     fn nothing_is_held_twice(&self) -> bool {
         self.claims.by_resource.values().all(|resource| {
             let taken = || {

@@ -14,8 +14,8 @@ pub(crate) type Position = (LeaseTime, Revision);
 /// A resource with live claims. An idle resource has no entry and costs nothing.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Resource {
-    /// The oldest lease. `None` if the resource is only in lock-delay, and, within one `apply`,
-    /// between the end of a lease and the next grant.
+    /// The oldest lease. `None` if the resource is only in lock-delay. During `apply`, it is also
+    /// `None` between the end of a lease and the next grant.
     pub(crate) lease: Option<Handle>,
     /// Boxed, because most resources have one exclusive lease and no waiters.
     contention: Option<Box<Contention>>,

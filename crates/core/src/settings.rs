@@ -33,13 +33,13 @@ pub struct Settings {
     /// from the busiest connection of the caller with the most ids.
     pub ended_memory_max: u64,
     /// How often the leader commits lease time while claims are live or ids are remembered, in ms:
-    /// 1 to a quarter of `ttl_min`. A new leader continues from the last committed value, so it can
-    /// end leases later by up to this interval.
+    /// 1 to a quarter of `ttl_min`. A new leader continues from the last committed value, so a
+    /// failover can delay expiries by up to this interval.
     pub stamp_interval_ms: u64,
     /// Maximum number of overdue claims that one log entry ends: 1 to 100,000,000. The next entries
     /// end the others, so that other commands are not delayed for long. Until then these claims
-    /// still count against the limits, and a renewal can still extend them. No other response
-    /// depends on this setting.
+    /// still count against the limits, and a renewal can still extend them. Apart from that,
+    /// clients cannot observe this setting.
     pub ends_per_entry: u64,
 }
 

@@ -40,7 +40,7 @@ pub(crate) struct Counters {
     /// [`Settings::ends_per_entry`]. All remaining overdue claims sort after this cursor.
     pub(crate) expiry_cursor: Option<(LeaseTime, Revision)>,
     pub(crate) revision: Revision,
-    /// The token of the next grant. It stops at `u64::MAX`, so that every token issued is below it.
+    /// The token of the next grant. Every issued token is smaller, so `u64::MAX` is never issued.
     pub(crate) next_token: FencingToken,
     /// Nothing is granted before this lease time, because clients may still hold leases of an
     /// earlier cluster.
@@ -70,9 +70,9 @@ impl LeaseState {
     ///
     /// * `first_token` must be larger than every token that was issued before.
     /// * For `grace_period_ms`, every new claim is refused with [`Refusal::GracePeriod`].
-    /// * Revisions start above those of the earlier cluster, so that old watches cannot resume. A
-    ///   cluster uses fewer than a million revisions a second, and the first token grows by more
-    ///   than that.
+    /// * Revisions start above those of the earlier cluster, so that old watches cannot resume.
+    ///   They start at `first_token - 1`. The default first token comes from the wall clock, and
+    ///   grows by over a million a second, which is faster than a cluster uses revisions.
     ///
     /// # Panics
     /// If the settings do not pass [`Settings::check`].
@@ -270,7 +270,7 @@ impl LeaseState {
         self.end(handle, why, false, events)
     }
 
-    /// Ends a claim. If it was a lease, its lock-delay begins, unless its holder says that its work
+    /// Ends a claim. If it was a lease, its lock-delay begins, unless the holder says that the work
     /// has stopped.
     pub(crate) fn end(
         &mut self,
@@ -304,7 +304,8 @@ impl LeaseState {
             && let Some(token) = claim.token()
         {
             let until = self.counters.now.plus_ms(lock_delay_ms);
-            // The lock-delay gets a new age, because it may be due earlier than the lease was.
+            // The age of a lock-delay is the revision at which it begins. A forced release compares
+            // it with `up_to`.
             let phase = Phase::InLockDelay { token, until };
             let closed = Claim { age: revision, phase, ..claim.with_note(Note::default(), 0) };
             self.claims.insert(closed, &principal);
@@ -344,7 +345,7 @@ impl LeaseState {
 
     /// The token and the slot of the next lease of this kind. Leases that exclude each other never
     /// have the same token, and the later one has the larger token. Shared leases do not exclude
-    /// each other. They have one token in common, because a store that has seen a larger one would
+    /// each other. They all have the same token, because a store that has seen a larger token would
     /// refuse the older readers.
     #[inline(always)]
     pub(crate) fn next_grant(&mut self, resource: &ResourceName, kind: LeaseKind) -> Grant {

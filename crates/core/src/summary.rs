@@ -25,7 +25,8 @@ pub struct Summary {
     pub longest: Vec<LongLease>,
 }
 
-/// A claim whose client may act for a long time after the cluster was lost.
+/// A claim with a long ttl or lock-delay. Its client may keep working long after the cluster was
+/// lost.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LongLease {
     /// The resource.

@@ -9,8 +9,8 @@
 /// decreases.
 ///
 /// To change a format or a rule: raise `NEWEST`, and keep the old format or rule for data of a
-/// smaller version. The proposer must refuse a new command while the log has a smaller version.
-/// `tests/e2e/test_upgrade.py` builds such a next version.
+/// smaller version. The proposer must refuse a new kind of command until the log has reached the
+/// new version. `tests/e2e/test_upgrade.py` builds such a next version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DataVersion(u8);
 

@@ -212,8 +212,8 @@ impl LeaseState {
     }
 
     /// Lists at most `limit` claims of one principal, or of anonymous clients, whose resources
-    /// start with `prefix`. Each item describes a single claim. Also returns the start of the next
-    /// page, because the search visits a limited number of claims.
+    /// start with `prefix`. Each item describes a single claim. Also returns the cursor of the next
+    /// page. A page can be short or empty, because one call visits only a limited number of claims.
     pub fn list_claims(
         &self,
         prefix: &str,
@@ -249,7 +249,7 @@ impl LeaseState {
 
     /// Lists resources with live claims whose names start with `prefix`, in byte order. The list
     /// starts after the name `after` and has at most `limit` items. The cost depends only on the
-    /// number of items. The name of a slot also finds that slot.
+    /// number of items. If `prefix` is the name of a slot, that slot is listed too.
     pub fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Vec<ResourceView> {
         let (slot, start) = match after {
             Some(after) if after >= prefix => (None, Bound::Excluded(after)),

@@ -143,7 +143,7 @@ fn read_start(disk: &dyn Disk, name: &str, len: usize) -> Result<Option<Vec<u8>>
     }
 }
 
-/// Compares the header at the start of `bytes` with the payload.
+/// Checks the header at the start of `bytes` against the payload's length and checksum.
 fn check(name: &str, bytes: &[u8], payload: Digest) -> Result<(), OpenError> {
     let damaged = |what| Err(Damage::whole_file(name, what).into());
     if !has_preamble(name, bytes, MAGIC, VERSION)? {

@@ -1,9 +1,9 @@
-//! A buffered reader that keeps only one piece of a file in memory.
+//! A buffered reader that keeps only one chunk of a file in memory.
 
 use crate::disk::Disk;
 use crate::error::{DiskFault, io_context};
 
-/// Large files are read and written in pieces of this size.
+/// Large files are read and written in chunks of this size.
 pub(crate) const PIECE_BYTES: usize = 256 << 10;
 
 pub(crate) struct BufferedReader<'a> {
@@ -28,7 +28,7 @@ impl<'a> BufferedReader<'a> {
         Ok(&rest[..len.min(rest.len())])
     }
 
-    /// Calls `visit` with each piece from `offset` on, and with the offset of that piece.
+    /// Calls `visit` with each chunk from `offset` on, and with the offset of that chunk.
     pub(crate) fn scan(
         &mut self,
         mut offset: u64,

@@ -3,8 +3,8 @@
 use crate::error::DiskFault;
 use crate::ids::DiskId;
 
-/// The advice for all kinds of corruption. It relies on a majority of the nodes still having the
-/// data.
+/// The advice to the operator for all kinds of corruption. It assumes that a majority of the nodes
+/// still has the data.
 pub const ADVICE: &str = "a node that lost data must not vote, so replace it: move the files \
      out of its data directory, start it again, and run `leasehold cluster replace NAME`";
 
@@ -23,7 +23,7 @@ pub enum OpenError {
     UnsupportedVersion {
         /// The file.
         file: String,
-        /// The version of the file.
+        /// The format version of the file.
         found: u32,
         /// The only version that this binary reads.
         supported: u32,
@@ -49,7 +49,7 @@ pub enum OpenError {
 pub struct Damage {
     /// The file.
     pub file: String,
-    /// The first damaged byte, or 0 for the file as a whole.
+    /// The offset of the first damaged byte, or 0 if the damage concerns the whole file.
     pub offset: u64,
     /// The kind of damage.
     pub kind: DamageKind,
@@ -92,7 +92,7 @@ pub enum DamageKind {
         /// The number of the segment that the file really contains.
         found: u64,
     },
-    /// Two segments do not belong together.
+    /// The segment does not continue the previous segment.
     #[error("it does not continue segment {previous}: one of the two is an old copy")]
     BrokenChain {
         /// The number of the segment before this one.
@@ -109,7 +109,7 @@ pub enum DamageKind {
         /// The newest segment that the manifest lists.
         newest: u64,
     },
-    /// A file other than a segment is damaged. The text says how.
+    /// A file other than a segment is damaged. The string describes the damage.
     #[error("{0}")]
     WholeFile(&'static str),
 }

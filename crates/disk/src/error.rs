@@ -17,7 +17,7 @@ pub enum DiskFault {
         source: Arc<io::Error>,
     },
     /// An earlier write or fsync failed, so nothing is written any more. After a failed fsync it is
-    /// unknown what is durable. The process must restart and read everything back.
+    /// unknown what is durable. The process must restart and recover its state from the disk.
     #[error("the process must restart to write again, because an earlier write or sync failed")]
     Latched(#[source] Arc<DiskFault>),
 }

@@ -1,8 +1,8 @@
 //! The identity file: the id of the data directory, and its boot history.
 //!
-//! Raft is safe only while a node remembers its votes. So a node's id is derived from its disk id:
-//! a wiped disk gets a new node id. The file also holds the boot history. Peers use this history to
-//! detect an old copy (see [`PeerMemory`](crate::PeerMemory)).
+//! Raft is safe only while a node remembers its votes. So a node's id is derived from its disk id,
+//! and a wiped disk gets a new node id. The file also holds the boot history. Peers use this
+//! history to detect an old copy of the disk (see [`PeerMemory`](crate::PeerMemory)).
 //!
 //! The payload of the file:
 //!
@@ -27,7 +27,7 @@ const FIXED_BYTES: usize = 48;
 /// The id of a disk, and its boot history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// Chosen at the first start. It never changes.
+    /// The disk's id. It is chosen at the first start, and never changes.
     pub disk_id: DiskId,
     /// The current boot record. Incarnations are numbered from 1. [`Identity::opened`] sets
     /// `recovered`.
@@ -58,10 +58,11 @@ pub enum IdentityError {
 }
 
 impl Identity {
-    /// Registers a new incarnation. Call this before anything else is read from the disk or written
-    /// to it. In an empty directory, this creates the identity, with `fresh_disk_id` and
-    /// incarnation 1. Otherwise it adds 1 to the incarnation. The new boot record is durable on
-    /// return. So peers never learn of an incarnation that the disk has not recorded.
+    /// Registers a new incarnation (one start of a node on this disk). Call this before anything
+    /// else is read from the disk or written to it. In an empty directory, this creates the
+    /// identity, with `fresh_disk_id` and incarnation 1. Otherwise it adds 1 to the incarnation.
+    /// The new boot record is durable on return. So peers never learn of an incarnation that the
+    /// disk has not recorded.
     pub fn claim(
         disk: &dyn Disk,
         fresh_disk_id: DiskId,

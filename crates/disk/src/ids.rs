@@ -6,14 +6,14 @@ use leasehold_types::NodeId;
 
 /// 128 random bits that identify one data directory forever.
 ///
-/// 53 of the bits are the id of the node that has the disk. So a wiped disk gets a new node id, and
-/// node ids fit in the numbers of every JSON library. The other bits are a secret key: a peer that
-/// knows them can add the node to a cluster, unless the node already belongs to one.
+/// The id of the disk's node consists of 53 of these bits. So a wiped disk gets a new node id, and
+/// node ids are exact in JSON parsers that use 64-bit floats. The other bits are a secret key: a
+/// peer that knows them can add the node to a cluster, unless the node already belongs to one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DiskId(pub [u8; 16]);
 
 impl DiskId {
-    /// The id of the node that has this disk, 1 or more.
+    /// The id of the node that uses this disk. It is at least 1.
     #[must_use]
     pub fn node_id(self) -> NodeId {
         NodeId((u128::from_le_bytes(self.0) as u64 & ((1 << 53) - 1)).max(1))

@@ -7,14 +7,14 @@
 //!
 //! Reading order: [`Disk`] is the interface of a disk. [`RecordStream`] is the write-ahead log.
 //! [`replace_atomically`] is for files that are always written as a whole. [`Identity`] and
-//! [`PeerMemory`] are two such files. They keep a node that lost its data from voting.
+//! [`PeerMemory`] are two such files. They prevent a node from voting after it has lost data.
 //!
 //! This crate makes three assumptions about a disk. Data is durable after a successful fsync. A
 //! write changes nothing outside the 4 KiB blocks that it covers. Only one fault occurs at a time.
 //!
 //! The crate does not assume that unsynced writes reach the disk in order, completely, or at all.
 //! It also does not assume that data is durable because it can be read, or that a failed fsync can
-//! be repeated (Rebello et al., "Can Applications Recover from fsync Failures?", ATC 2020).
+//! be retried safely (Rebello et al., "Can Applications Recover from fsync Failures?", ATC 2020).
 //!
 //! This crate deliberately uses no threads, async code, caches, retries, clocks or random numbers.
 //! Each call blocks until the disk is done.

@@ -90,7 +90,7 @@ pub enum OpenDiskError {
 }
 
 impl MachineDisk {
-    /// Opens and locks a data directory. Creates it if there is none.
+    /// Opens and locks a data directory. Creates it if it does not exist.
     pub fn open(path: impl AsRef<Path>) -> Result<Self, OpenDiskError> {
         let path = path.as_ref().to_path_buf();
         let failed = |action| {
@@ -111,7 +111,8 @@ impl MachineDisk {
 
     fn path_of(&self, name: &str) -> io::Result<PathBuf> {
         check_name(name)?;
-        // Otherwise a new file could be created under the mount point of an unmounted volume.
+        // Without this check, a new file could be created under the mount point of an unmounted
+        // volume.
         self.location.check()?;
         Ok(self.location.path.join(name))
     }
@@ -146,8 +147,8 @@ pub fn make_directory(path: &Path) -> io::Result<()> {
             Err(error) if error.kind() == ErrorKind::AlreadyExists && path.is_dir() => {}
             made => made?,
         }
-        // Give the directory to the parent's owner, as `open_private` does. Only root can do this,
-        // and some file systems forbid it, so errors are ignored.
+        // Change the directory's owner to that of its parent, as `open_private` does for files.
+        // Only root can do this, and some file systems forbid it, so errors are ignored.
         let owner = fs::metadata(parent)?;
         if owner.uid() != 0 {
             let _forbidden = lchown(path, Some(owner.uid()), Some(owner.gid()));
@@ -282,8 +283,8 @@ impl DiskFile for File {
 
     fn allocate(&mut self, len: u64) -> io::Result<()> {
         // Write zeros instead of only reserving space, because this makes later fsyncs faster. A
-        // write into reserved space changes the file's extents, and fdatasync must then write these
-        // too.
+        // write into reserved space changes the file's extents, and fdatasync must then write this
+        // metadata too.
         let mut end = self.len()?;
         while end < len {
             let piece =

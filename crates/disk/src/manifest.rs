@@ -24,7 +24,7 @@ pub(crate) struct Manifest {
     pub(crate) newest: u64,
     /// The last record group that was known to be synced when the manifest was written.
     pub(crate) synced: u64,
-    /// How many times the stream has been opened. It is persisted before the first append.
+    /// How many times the stream has been opened. The count is persisted before the first append.
     pub(crate) open_count: u64,
 }
 

@@ -9,13 +9,13 @@
 //! restarts and acknowledges entries with node 1. Then node 1 is lost, and node 2 comes back on a
 //! copy of its disk from before that restart. Node 3 accepts the copy, because it never heard of
 //! the restart. To prevent this, a node would have to wait at each start until all other nodes have
-//! heard of it. Then one node that is down would keep the others from starting. So a disk that is
-//! restored from an old copy must be treated as lost.
+//! recorded that start. Then one node that is down would keep the others from starting. So this gap
+//! remains, and operators must treat a disk that is restored from an old copy as lost.
 //!
-//! A copy of a disk that was made while the node ran has the latest boot record, but has fewer
-//! records. Records are written in numbered groups, with one fsync for each group. Each
-//! acknowledgement of a node carries the number of its newest synced group. Its peers remember this
-//! number ([`SyncedGroup`]). At every later start, the disk must have at least as many groups.
+//! A copy of a disk that was made while the node ran has the latest boot record, but a shorter log.
+//! Log records are written in numbered groups, with one fsync for each group. Each acknowledgement
+//! from a node carries the number of its newest synced group. Its peers remember this number
+//! ([`SyncedGroup`]). At every later start, the disk must have at least as many groups.
 //!
 //! A peer keeps the number in memory, so that no message waits for an fsync. It writes the number
 //! to disk whenever it writes this file. The caller decides how far the stored number may lag
@@ -42,8 +42,8 @@ use crate::start::{BootHistory, BootRecord};
 use crate::synced_group::SyncedGroup;
 
 pub(crate) const FILE: &str = "peers";
-/// Length of the part of an entry with a fixed layout: node id, incarnation, boot id, recovered and
-/// reached. The boot history ([`BootHistory`]) follows; the incarnation determines its length.
+/// Length of the fixed-size part of an entry: node id, incarnation, boot id, `recovered` and
+/// `reached`. The boot history ([`BootHistory`]) follows; the incarnation determines its length.
 const FIXED_BYTES: usize = 48;
 
 /// A durable record of each peer's disk: its latest boot record and its newest synced record group.
@@ -175,8 +175,8 @@ impl PeerMemory {
         Ok(Self { disk, seen, fault: None })
     }
 
-    /// Admits or refuses a peer. A new boot record is durable on return. After a refusal, its
-    /// reason is durable too, so that the peer is still refused after a crash.
+    /// Admits or refuses a peer. A new boot record is durable on return. After a refusal, the
+    /// evidence for it is durable too, so that the peer is still refused after a crash.
     pub fn admit(
         &mut self,
         node_id: NodeId,
@@ -199,8 +199,8 @@ impl PeerMemory {
         Ok(Admission::Remembered)
     }
 
-    /// Persists a node's boot record that an admitted peer has relayed. Ignores a record that
-    /// contradicts the stored one. Returns whether the record was new.
+    /// Persists the boot record of a third node, as reported by an admitted peer. Ignores a record
+    /// that contradicts the stored one. Returns whether the record was new.
     pub fn record_reported_start(
         &mut self,
         node_id: NodeId,
@@ -224,8 +224,8 @@ impl PeerMemory {
         self.seen.iter().map(|(node_id, seen)| (*node_id, &seen.start))
     }
 
-    /// The newest record group that a node has synced, as far as this node knows. Raise the number
-    /// when the node reports more. `None` for a node never seen.
+    /// The newest record group that a node has synced, as far as this node knows. The caller raises
+    /// it when that node reports a larger number. `None` for an unknown node.
     pub fn reached(&self, node_id: NodeId) -> Option<&SyncedGroup> {
         self.seen.get(&node_id).map(|seen| &seen.reached)
     }

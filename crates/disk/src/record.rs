@@ -40,7 +40,7 @@ pub struct RecordRef<'a> {
     pub payload: &'a [u8],
 }
 
-/// One record of the summary at the start of a segment, see
+/// A record that owns its payload. Used for the summary at the start of a segment, see
 /// [`RecordStream::append_group`](crate::RecordStream::append_group).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OwnedRecord {
@@ -88,7 +88,7 @@ pub(crate) struct Header {
 }
 
 impl Header {
-    /// Bytes from this record's start to the next one's.
+    /// Size of this record in bytes, including header and padding.
     pub(crate) fn record_bytes(&self) -> u64 {
         record_bytes(self.payload_len as usize)
     }
@@ -109,8 +109,8 @@ impl Salt {
     }
 }
 
-/// Checksum of all headers of the stream up to this one. It differs if the histories of two streams
-/// differ.
+/// The chained checksum of all record headers of the stream, up to this one. Two streams with
+/// different histories have different checksums.
 pub(crate) fn chain(before: u32, header_checksum: u32) -> u32 {
     crc32c::crc32c_append(before, &header_checksum.to_le_bytes())
 }
@@ -123,7 +123,7 @@ fn record_bytes(payload_len: usize) -> u64 {
     (HEADER_BYTES + payload_len).next_multiple_of(8) as u64
 }
 
-/// Bytes a group takes, padding included.
+/// Size of a group in bytes, including padding.
 pub(crate) fn group_bytes(payload_lens: impl Iterator<Item = usize>) -> u64 {
     align_to_block(payload_lens.map(record_bytes).sum())
 }
@@ -182,7 +182,7 @@ pub(crate) fn encode_group(
     Cursor { last_group: cursor.last_group + 1, ..cursor }
 }
 
-/// The header in `bytes`, if it is intact and belongs at `offset` of this segment.
+/// Decodes the header in `bytes`, if it is intact and belongs at `offset` of this segment.
 pub(crate) fn decode_header(bytes: &[u8], salt: Salt, offset: u64) -> Option<Header> {
     let bytes = bytes.get(..HEADER_BYTES)?;
     if bytes[..4] != MAGIC || salt.checksum(offset, &bytes[..52]) != u32_at(bytes, 52) {

@@ -15,14 +15,15 @@
 //!   acknowledged: a torn tail. The whole group is removed, even if its first records are intact,
 //!   because a group is valid only as a whole.
 //!
-//! Known limitation: damage to the very last group looks like an interrupted write until a marker
-//! that covers the group is on the disk. The marker reaches the disk with the next group, at the
-//! next start, or when the operating system writes it back a few seconds later. This delay is
+//! Known limitation: damage to the very last group looks like an interrupted write until a sync
+//! marker that covers the group is on the disk. The marker reaches the disk with the next group, at
+//! the next start, or when the operating system writes it back a few seconds later. This delay is
 //! unsafe for votes. So each vote is followed by a seal, an empty record that proves that the vote
 //! was synced.
 //!
-//! The next group gets the number and the position of the removed one. A leftover record of the
-//! removed group must never be read as a part of the new one. Two measures prevent this:
+//! After a torn tail is removed, the next group gets the number and the position of the removed
+//! group. A leftover record of the removed group must never be read as a part of the new one. Two
+//! measures prevent this:
 //!
 //! * Everything after the last intact group is durably overwritten with zeros before a new group is
 //!   written. If a crash interrupts this, the next start removes the rest of the same group. It
@@ -117,8 +118,8 @@ pub(crate) fn inspect(
     Ok(found)
 }
 
-/// Splits the segments on disk into those whose removal was interrupted and those in use. Fails if
-/// one of those in use is missing.
+/// Splits the segments on disk into leftovers of an interrupted removal, and segments in use. Fails
+/// if a segment in use is missing.
 fn segments_to_read(
     disk: &dyn Disk,
     manifest: Option<Manifest>,
@@ -236,8 +237,8 @@ struct SegmentReader {
     next_sequence: u64,
     group: u64,
     group_start: u64,
-    /// The checked bytes of the last intact group. After a failed fsync, a second read could return
-    /// other bytes.
+    /// The verified bytes of the last intact group. They are kept because, after a failed fsync, a
+    /// second read could return different bytes.
     last_group: Vec<u8>,
     chain: u32,
     /// Offset of the first record that is missing or unreadable.

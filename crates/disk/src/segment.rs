@@ -92,7 +92,7 @@ impl SegmentHeader {
     }
 }
 
-/// The two blocks for a sync marker, used alternately.
+/// One of the two blocks that hold sync markers. They are written alternately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct MarkerBlock(u64);
 

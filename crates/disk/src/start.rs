@@ -1,13 +1,14 @@
 //! The boot history of a disk, which lets peers detect an old copy of it.
 //!
-//! An incarnation counter is not enough, because an old copy catches up if it is restarted often.
-//! So each boot record also lists the earlier boot ids. A peer looks up the last boot id that it
-//! saw in this list. A copy made before that boot has a different id at this position.
+//! An incarnation counter is not enough, because the counter of an old copy catches up if the copy
+//! is restarted often. So each boot record also lists the earlier boot ids. A peer looks up the
+//! last boot id that it saw in this list. A copy made before that boot has a different id at this
+//! position.
 //!
 //! A copy that was made while the node ran has a complete boot history, but its record stream is
 //! shorter. So each boot record also contains the number of record groups found during recovery.
-//! Groups are numbered through the whole life of a disk, and a synced group is never removed from
-//! the end. So every later recovery finds at least as many groups as were synced before, and a copy
+//! Group numbers are never reset, and a synced group is never removed from the end. So every later
+//! recovery finds at least as many groups as were synced before, but the recovery of an old copy
 //! finds fewer. A number is used twice only if the write of the group was interrupted, and such a
 //! group was never acknowledged.
 //!
@@ -17,8 +18,9 @@
 use crate::bytes_le::u64_at;
 use crate::ids::BootId;
 
-/// The maximum length of the boot history. It takes 1.5 KiB and is sent with every peer call. A
-/// peer that knows only an older incarnation can compare only the log length.
+/// The maximum number of entries in the boot history. A full history takes 1.5 KiB, and is sent
+/// with every peer call. A peer that knows only an older incarnation can compare only the log
+/// length.
 pub const BOOTS_KEPT: u64 = 128;
 const TAG_BYTES: usize = 4;
 /// Size of one history entry: the boot id checksum and the number of the newest recovered record
@@ -32,8 +34,8 @@ pub struct BootRecord {
     pub incarnation: u64,
     /// The id of this run of the process.
     pub boot_id: BootId,
-    /// The number of the stream's newest record group when this run opened the stream.
-    /// [`BootRecord::UNOPENED`] before that.
+    /// The number of the stream's newest record group when this run opened the stream. It is
+    /// [`BootRecord::UNOPENED`] until the stream is opened.
     pub recovered: u64,
     /// The earlier incarnations on this disk.
     pub past: BootHistory,
@@ -63,7 +65,7 @@ impl BootHistory {
             .then(|| Self { runs: runs.to_vec() })
     }
 
-    /// The encoding in files and in messages to peers.
+    /// The encoded history, as used in files and in messages to peers.
     #[must_use]
     pub fn bytes(&self) -> &[u8] {
         self.runs.as_flattened()

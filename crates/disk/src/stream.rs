@@ -6,7 +6,7 @@
 //! relies on this (see the module `recovery`).
 //!
 //! After a failed write or fsync, nothing more is written, and every later call returns the same
-//! fault. Only a new process, which reads everything back, may continue.
+//! fault. Writing can continue only after a restart, which recovers the stream from the disk.
 
 use std::fmt;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use crate::segment_file::SegmentFile;
 /// Largest buffer that is kept for encoding the next record group. A larger one is freed after use.
 const BUFFER_BYTES_KEPT: usize = 4 << 20;
 
-/// The layout of a stream. Sizes may differ from one start to the next.
+/// The options of a stream. The sizes may be changed between starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StreamOptions {
     /// The disk that the stream belongs to. The id is part of every checksum, so that a segment or
@@ -36,13 +36,13 @@ pub struct StreamOptions {
     /// Largest size of a segment. Default 64 MiB. A record group that is larger gets its own
     /// segment.
     pub segment_bytes: u64,
-    /// Segments grow by this much at a time, filled with zeros. Default 8 MiB; at least one block
-    /// of 4 KiB.
+    /// A segment grows by this many bytes at a time, which are filled with zeros. Default 8 MiB; at
+    /// least one block of 4 KiB.
     pub step_bytes: u64,
 }
 
 impl StreamOptions {
-    /// The default layout.
+    /// The default options.
     pub const fn new(disk_id: DiskId) -> Self {
         Self { disk_id, segment_bytes: 64 << 20, step_bytes: 8 << 20 }
     }
@@ -67,7 +67,7 @@ pub enum AppendError {
     OutOfBounds {
         /// `kind`, `payload length` or `count` (the number of records in the group).
         field: &'static str,
-        /// The value received.
+        /// The value that exceeds the limit.
         value: u64,
         /// The largest value allowed.
         limit: u64,
@@ -106,7 +106,7 @@ impl RecordStream {
     pub const KIND_MAX: u8 = 239;
     /// Largest payload of one record.
     pub const PAYLOAD_BYTES_MAX: usize = 256 << 20;
-    /// Maximum number of records in one group, including those from `carry`.
+    /// Maximum number of records in one group, including the segment summary (`carry`).
     pub const GROUP_RECORDS_MAX: usize = 1 << 24;
 
     /// Like [`Self::replay`], but returns the records.
@@ -171,8 +171,8 @@ impl RecordStream {
     ///
     /// If the record group is the first of a segment, the records of `carry` come before it. They
     /// are a summary of everything appended before (vote, purge point, commit index), so that older
-    /// segments can be removed. [`RecordStream::open`] returns them like any others, so replaying
-    /// them must be idempotent.
+    /// segments can be removed. [`RecordStream::open`] returns them like ordinary records, so
+    /// replaying them must be idempotent.
     ///
     /// With `seal`, an empty record follows in a record group of its own, with its own fsync. It
     /// proves that the records before it were synced. So recovery never treats damage to them as an
@@ -212,7 +212,7 @@ impl RecordStream {
     }
 
     /// Durably removes every segment before the one that contains `position`. The newest segment
-    /// that holds a record group always stays. Returns how many were removed.
+    /// that holds a record group is never removed. Returns the number of removed segments.
     pub fn remove_segments_before(&mut self, position: GroupPosition) -> Result<u64, DiskFault> {
         // An empty segment has no summary yet, so the one before it is still needed.
         let newest_needed = self.segment.number - u64::from(self.segment.is_empty());

@@ -13,7 +13,7 @@ use crate::Stale;
 /// The mark of a resource is the highest token seen for it. A restored backup lacks the marks that
 /// were set after it was made, so it would accept stale tokens. Therefore set the floor above every
 /// token issued before the restore, and check it before the mark. A mark below the floor can be
-/// deleted, because every token that passes the floor is above it.
+/// deleted, because the floor already refuses every token that this mark would refuse.
 ///
 /// Like a mark, the floor never decreases, and it must be durable before any response depends on
 /// it.

@@ -33,7 +33,7 @@ pub enum Stale {
         mark: Mark,
     },
     /// The token is below the floor. The floor was set when the storage was restored or pruned, or
-    /// when its lease cluster was lost.
+    /// after its lease cluster was lost.
     #[error("token {presented} is below {floor}, the lowest accepted token; acquire a new lease")]
     BelowFloor {
         /// The token of the refused message.

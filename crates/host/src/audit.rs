@@ -3,8 +3,8 @@
 use crate::context::Context;
 use crate::repeats::ADMIN_OPERATION;
 
-/// A guard that writes the audit line of an admin operation on drop, because a client can cancel a
-/// call that has already taken effect. These lines are never rate-limited.
+/// A guard that writes the audit line of an admin operation. It writes on drop, because a client
+/// can cancel a call that has already taken effect. These lines are never rate-limited.
 #[derive(Debug)]
 pub struct AuditGuard {
     context: Context,

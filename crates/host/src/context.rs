@@ -51,7 +51,8 @@ impl Context {
     }
 
     /// Fails if the bearer token that opened the call has since been revoked, and writes that to
-    /// the audit log. The principal may belong to another token now.
+    /// the audit log. It checks the token itself, because the principal may have a new token by
+    /// now.
     pub fn authenticate(&self) -> Result<(), AccessRefusal> {
         let Some(rules) = self.rules.as_ref().filter(|_| self.call.bearer.is_some()) else {
             return Ok(());
@@ -84,8 +85,8 @@ impl Context {
         self.may(Permission::Force, resource) && self.may(Permission::Inspect, resource)
     }
 
-    /// The resources of the rules that give the client this permission. `None` without an access
-    /// file.
+    /// The resource patterns of the rules that give the client this permission. `None` without an
+    /// access file.
     pub fn resources_with(&self, permission: Permission) -> Option<Vec<String>> {
         Some(self.rules.as_ref()?.get().resources_of(&self.call.principal, permission))
     }
@@ -97,7 +98,7 @@ impl Context {
         if rules.matching_rule(principal, permission, scope).is_some() {
             return Ok(());
         }
-        // The name was not checked yet, and can be as long as a message.
+        // Truncates the name, because it is not validated yet and can be as long as a message.
         let resource = scope.name().chars().take(RESOURCE_NAME_BYTES_MAX).collect();
         let (principal, permission) = (principal.to_string(), permission.to_string());
         Err(AccessRefusal::NotAllowed { principal, permission, resource })

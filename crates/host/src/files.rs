@@ -2,13 +2,13 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Open files reserved for other uses. An idle node has 16, and needs more for snapshots and
-/// connections to its peers.
+/// File descriptors reserved for uses other than accepted connections. An idle node has 16 open,
+/// and needs more for snapshots and connections to its peers.
 const FILES_RESERVED: usize = 128;
 /// A daemon needs at least this many connections, for the other members and a few clients.
 const CONNECTIONS_MIN: usize = 128;
 
-/// The soft limit where the hard limit is infinite. This is `OPEN_MAX` of macOS, as its
+/// The soft limit to set if the hard limit is infinite. This is `OPEN_MAX` of macOS, as its
 /// setrlimit(2) advises. With an infinite soft limit, macOS would silently enforce a lower one.
 const FILES_WITHOUT_HARD_LIMIT: u64 = 10_240;
 

@@ -58,7 +58,8 @@ struct Inflater {
     messages: Messages,
     call: Arc<Call>,
     max: Limit,
-    /// The largest envelope so far. The service keeps a buffer of this size.
+    /// The size of the largest message so far, with its envelope. The service keeps a buffer of
+    /// this size.
     largest: usize,
 }
 
@@ -101,8 +102,8 @@ impl Inflater {
 
     /// Lets other tasks run. Meanwhile, `bytes` count as memory of the call.
     async fn pause(&mut self, bytes: usize) -> Result<(), Status> {
-        // While this task yields, the service would hold its first decoded message, whose memory is
-        // not charged.
+        // Refuses a second message before the response starts. Otherwise the service would hold the
+        // first decoded message while this task yields, and that memory is not charged.
         if self.largest > 0 && !self.call.is_answered() {
             return Err(Status::out_of_range("a unary call has only one message"));
         }

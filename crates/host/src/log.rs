@@ -123,7 +123,7 @@ pub fn start_log(log: &LogConfig) -> Result<(), StartLogError> {
     Ok(())
 }
 
-/// Logs a panic. The standard library's hook would write to stderr directly and wait for it.
+/// Logs a panic. The standard library's hook would write to stderr directly, which can block.
 fn log_panic(panic: &PanicHookInfo<'_>) {
     let thread = thread::current();
     let thread = thread.name().unwrap_or("<unnamed>");

@@ -17,12 +17,12 @@ use crate::tls::server::TlsServer;
 
 /// The listen backlog. The kernel reduces it to its own limit, on Linux `net.core.somaxconn`. The
 /// default of 128 is too small, because all clients of a failed node connect at once, and a dropped
-/// attempt costs a second.
+/// SYN delays a client by a second.
 const BACKLOG: u32 = 65_535;
 
-/// The interval of TCP keepalive, because HTTP/1.1 has no pings. A client that has vanished loses
-/// its connection, and so its waiting call or its watch, after six intervals. The client's
-/// kernel answers the probes, so a slow or paused client keeps its connection.
+/// The TCP keepalive interval. Keepalive is needed because HTTP/1.1 has no pings. After six
+/// intervals without a reply, the connection is closed, which ends its waiting call or watch. The
+/// client's kernel answers the probes, so a slow or paused client keeps its connection.
 const KEEPALIVE: Duration = Duration::from_secs(10);
 
 /// The daemon cannot listen on an address.

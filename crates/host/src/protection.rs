@@ -80,7 +80,8 @@ impl Protection {
         }))
     }
 
-    /// Checks a write to a store, before it reaches the high-water mark of its resource.
+    /// Checks the permission and the proof of a write to a store, before the write can raise the
+    /// high-water mark.
     pub fn check_write(
         &self,
         context: &Context,
@@ -92,8 +93,8 @@ impl Protection {
         self.check_proof(context, &[grant], &write.proof)
     }
 
-    /// Checks a read from a store. A read with a token raises the high-water mark, so it needs the
-    /// permission to write.
+    /// Checks the permission and the proof of a read from a store. A read with a token raises the
+    /// high-water mark, so it needs the permission to write.
     pub fn check_read(
         &self,
         context: &Context,

@@ -24,7 +24,7 @@ use tracing_subscriber::layer::Context;
 
 /// The event name of audit lines for admin operations.
 pub(crate) const ADMIN_OPERATION: &str = "act";
-/// The name of the log lines about lost leases and stale tokens. They are suppressed only in a
+/// The event name of log lines about lost leases and stale tokens. They are suppressed only in a
 /// flood, because no other record of these events survives a crash.
 pub const INCIDENT: &str = "incident";
 /// How many lines of one kind are written in one window.
@@ -32,8 +32,8 @@ const LINES_MAX: u32 = 5;
 const INCIDENT_LINES_MAX: u32 = 10_000;
 const WINDOW_MIN: Duration = Duration::from_secs(10);
 const WINDOW_MAX: Duration = Duration::from_secs(600);
-/// How many peers are counted separately per call site. All others share one count, because an
-/// attacker can forge any number of peer ids.
+/// How many peers, principals or prefixes are counted separately per call site. All others share
+/// one count, because an attacker can forge any number of peer ids.
 const PEERS_MAX: usize = 16;
 
 /// Suppresses repeated log lines. Cheap to clone; all clones share one table.

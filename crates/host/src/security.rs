@@ -87,8 +87,8 @@ impl TlsSection {
 }
 
 impl PortSecurity {
-    /// Converts back to a config section for the port at `listen`. Omits the implied `plain_text`
-    /// of a local port, because an operator could copy that line to a public port's config.
+    /// Converts back to a config section for the port at `listen`. Omits `plain_text` for a local
+    /// port without TLS, because an operator could copy that line to a public port's config.
     pub fn section(&self, listen: SocketAddr) -> TlsSection {
         let TlsFiles { certificate, key, ca } = self.tls.clone().unwrap_or_default();
         let texts = |all: &[Pattern]| all.iter().map(|one| one.as_str().to_owned()).collect();

@@ -197,8 +197,8 @@ fn count(lines: &[u8]) -> u64 {
     lines.iter().filter(|byte| **byte == b'\n').count() as u64
 }
 
-/// Writes to the file descriptor, because the standard library's handle has a lock, which a blocked
-/// write would hold.
+/// Writes directly to the file descriptor, because a blocked write to `io::stderr()` would hold its
+/// lock.
 struct Stderr;
 
 impl Write for Stderr {

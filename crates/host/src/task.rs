@@ -34,10 +34,10 @@ pub async fn supervise(task: &'static str, run: impl Future<Output = ()>) -> Tas
     }
 }
 
-/// From now on, a panic ends the process with exit code 1, except on threads with a `spared` name.
+/// From now on, a panic ends the process with exit code 1, except on the threads named in `spared`.
 ///
-/// The consensus library does not watch all of its tasks. Without the exit, a node with a dead task
-/// could stay the leader and commit nothing.
+/// openraft does not supervise all of its tasks. Without the exit, a node with a dead task could
+/// stay the leader and commit nothing.
 pub fn exit_on_panic(spared: &'static [&'static str]) {
     let log = panic::take_hook();
     panic::set_hook(Box::new(move |info| {

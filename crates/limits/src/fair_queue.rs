@@ -6,8 +6,8 @@
 //!
 //! One caller can fill at most half of the queue. If a new job does not fit, the queue evicts the
 //! newest job of the connection with the most queued bytes. It does so only if that connection has
-//! more bytes than the new job's connection would have. Different callers are compared by their
-//! total bytes. So a flooding client loses only its own requests.
+//! more queued bytes than the sender of the new job would have with it. Different callers are
+//! compared by their total bytes. So a flooding client loses only its own requests.
 //!
 //! Out of scope: priorities (use several queues) and timeouts.
 
@@ -22,11 +22,11 @@ use crate::limit::Limit;
 /// The round-robin quantum: how many bytes are served from one connection at a time.
 pub const TURN_BYTES: usize = 4 << 10;
 
-/// While there are at most this many callers, a caller without jobs keeps its map entry. So a
-/// client that sends one job after another does not cost an allocation for each.
+/// While there are at most this many callers, a caller without jobs keeps its map entry. This saves
+/// one allocation per job for a client that sends one job at a time.
 const IDLE_CALLERS_MAX: usize = 64;
 
-/// The jobs of a connection, of a caller or of the whole queue, and their total bytes.
+/// The number and total size of the jobs of a connection, a caller or the whole queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Usage {
     jobs: usize,

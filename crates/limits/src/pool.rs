@@ -43,8 +43,8 @@ pub fn choose_victims(mut candidates: Vec<(Source, Priority, u64)>) -> impl Iter
     let of_holders = others * HEADROOM_DIVISOR < all;
     candidates.retain(|(_, priority, _)| (*priority == Priority::Holder) == of_holders);
     candidates.sort_unstable_by_key(|(source, _, key)| (*source, Reverse(*key)));
-    // Rank each candidate by how many its connection and its caller would have left. This spreads
-    // evictions over callers of similar size.
+    // Rank each candidate by how many candidates its connection and its caller would keep after its
+    // eviction. This spreads evictions over callers of similar size.
     let mut ranked = Vec::with_capacity(candidates.len());
     for of_caller in candidates.chunk_by(|a, b| a.0.caller == b.0.caller) {
         let connections = of_caller.chunk_by(|a, b| a.0 == b.0);
@@ -101,7 +101,8 @@ impl State {
 }
 
 impl Pool {
-    /// `per_caller` is the limit for one caller, if it is less than half of `all`.
+    /// Creates a pool. One caller is limited to `per_caller` or half of `all`, whichever is
+    /// smaller.
     pub fn new(all: Limit, per_caller: Limit) -> Self {
         let per_caller = std::cmp::min_by_key(all.share(), per_caller, |limit| limit.value);
         Self { all, per_caller, state: Arc::default() }

@@ -51,7 +51,8 @@ impl Counts {
 }
 
 impl Quota {
-    /// `per_caller` is the limit for one caller, if it is less than the caller's share of `all`.
+    /// Creates a quota. One caller is limited to `per_caller` or its share of `all`, whichever is
+    /// smaller.
     pub fn new(all: Limit, per_caller: Limit) -> Self {
         Self { all, per_caller, ordinary: Arc::default(), reserve: Arc::default() }
     }

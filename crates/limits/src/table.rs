@@ -133,7 +133,8 @@ limits! {
     /// The value is derived from the node's timeouts.
     QUEUE_WAIT queue_wait_max = 0, "milliseconds for a command to wait in the queue", ALL;
     READS_WAITING reads_waiting_max = 65_536, "waiting reads", ALL;
-    /// Applies while the log is larger than `snapshots.bytes`.
+    /// Limits the log entries that are kept after a snapshot. Applies while the log is larger than
+    /// `snapshots.bytes`.
     LOG_BYTES_KEPT log_bytes_kept_max = 16 * MIB, "bytes of the log before a snapshot", ALL;
     /// Counts sessions and waiting calls. At the limit, the oldest subscription is dropped.
     SUBSCRIPTIONS_PER_CLAIM subscriptions_per_claim_max = 64, "subscriptions to one claim", ALL;
@@ -173,8 +174,8 @@ limits! {
     STORE_STREAMS_PER_CONNECTION streams_per_connection_max = 256,
         "open calls on one connection", CALLER;
     STORE_QUEUE_BYTES queue_bytes_max = 32 * MIB, "bytes of queued requests", ALL;
-    /// Applies to all write queues together. Up to this limit, each stream may add one write to a
-    /// full queue.
+    /// Applies to all write queues together. While their total size is below this limit, each
+    /// stream may add one write to a full queue.
     STORE_BACKLOG_BYTES backlog_bytes_max = 128 * MIB, "bytes of queued requests", ALL;
     STORE_READS_WAITING reads_waiting_max = 4_096, "waiting reads", ALL;
     /// Each backup pins a database snapshot on disk, and uses a few megabytes of memory.
@@ -186,12 +187,12 @@ limits! {
     OF_PORTS:
     CONNECTION_BYTES connection_bytes_max = 32 * MIB,
         "bytes of unfinished requests and unread responses on one connection", CALLER;
-    /// Reflection keeps a copy of each request in its response. A smaller limit could not be
-    /// enforced, because a port checks only messages that go beyond one HTTP/2 frame.
+    /// Small, because reflection copies each request into its response. A smaller limit could not
+    /// be enforced, because a port checks only messages that span several HTTP/2 frames.
     COMMON_MESSAGE_BYTES message_bytes_max = 16 * KIB,
         "bytes in one message for health checks or reflection", CALLER;
-    /// Applies while the client's address exceeds its share of CPU time. A session then also yields
-    /// after this many commands.
+    /// Applies while the client's address exceeds its work budget. A session then also yields after
+    /// this many commands.
     BURST_ITEMS burst_items_max = 32, "renewed claims a second on one connection", CALLER;
     /// Three times the number of values in the largest valid request. A parsed value takes up to
     /// 800 bytes.

@@ -88,7 +88,7 @@ impl<T: Send + Sync + 'static> Reloadable<T> {
         self.newest.borrow().clone()
     }
 
-    /// The path of the first file, and the reason if the newest files cannot be used.
+    /// The path of the first file, and the error if the latest reload failed or was postponed.
     pub fn status(&self) -> (String, Option<String>) {
         (self.first_file.to_string(), self.error.lock().clone())
     }

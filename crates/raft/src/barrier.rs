@@ -5,7 +5,8 @@
 //! node can answer the read when it has applied the log up to the read index. Reads that wait at
 //! the same time share one read index.
 //!
-//! Reads do not use leader leases, because they rely on the election timers of other machines.
+//! Reads do not use leader leases, because leader leases rely on the election timers of other
+//! machines.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -93,8 +94,8 @@ impl<RT: AsyncRuntime> ReadIndexes<RT> {
         }
     }
 
-    /// Serves barriers in rounds. All barriers that wait when a round starts share one read index.
-    /// Ends when every sender is dropped.
+    /// Serves read barriers in rounds. All barriers that wait when a round starts share one read
+    /// index. Ends when every sender is dropped.
     pub(crate) async fn serve(self: Arc<Self>, mut waiting: mpsc::Receiver<BarrierWaiter>) {
         let mut round = Vec::new();
         while waiting.recv_many(&mut round, WAITERS_MAX).await > 0 {
@@ -107,7 +108,7 @@ impl<RT: AsyncRuntime> ReadIndexes<RT> {
     }
 
     /// Gets a read index, with retries until the deadline. Waits until the log is applied up to
-    /// that point.
+    /// that index.
     async fn run_round(&self) -> Result<(), Fault> {
         let Replica { latencies, timing, progress, .. } = &*self.replica;
         let deadline = RT::Instant::now() + timing.barrier_deadline;

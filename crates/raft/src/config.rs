@@ -70,22 +70,22 @@ pub struct Limits {
     pub configured: NodeLimits,
     /// Maximum number of batches that a follower has in flight to the leader.
     pub forwards_in_flight_max: usize,
-    /// Bytes of one snapshot chunk.
+    /// Size of a snapshot chunk, in bytes.
     pub snapshot_chunk_bytes: usize,
-    /// Bytes of the largest message that a peer may send. At least one append of 1 MiB plus one
+    /// Maximum size of a message from a peer, in bytes. It must hold an append of 1 MiB plus one
     /// batch. The responses to a batch of renewals must fit too: 5,000 claims can take 3 MiB.
     pub message_bytes_max: usize,
-    /// Changes buffered for a slow receiver of [`crate::Node::applied`]. A receiver that lags
-    /// further gets an error.
+    /// Maximum number of changes that are buffered for a slow receiver of [`crate::Node::applied`].
+    /// A receiver that lags further gets an error.
     pub feed_lag_max: usize,
-    /// Bytes of one segment file of the log. An append that does not fit starts a new file.
+    /// Size of a log segment file, in bytes. An append that does not fit starts a new file.
     pub segment_bytes: u64,
     /// A segment file grows by this many bytes at a time, which are filled with zeros in advance.
     pub segment_step_bytes: u64,
-    /// How often the synced log position of a peer is persisted, in record groups (one group per
-    /// fsync). The position is used to detect a peer on an old copy of its disk. After this node
-    /// restarts, a copy that lags by fewer groups can go unnoticed. At 1,000 groups a second, the
-    /// default writes one small file every four seconds.
+    /// A peer's synced log position is persisted each time it has grown by this many record groups
+    /// (one group per fsync). The position is used to detect a peer on an old copy of its disk.
+    /// After this node restarts, a copy that lags by fewer groups can go unnoticed. At 1,000 groups
+    /// a second, the default writes one small file every four seconds.
     pub groups_unsaved_max: u64,
 }
 
@@ -157,7 +157,7 @@ pub struct NodeConfig {
     /// Where fsyncs and snapshot encoding run.
     pub execution: Execution,
     /// The settings of a cluster that this node initialises, unless the
-    /// [`ClusterInit`](crate::ClusterInit) has others.
+    /// [`ClusterInit`](crate::ClusterInit) has an initial state with its own settings.
     pub settings: Settings,
 }
 

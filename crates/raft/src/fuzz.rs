@@ -59,7 +59,7 @@ pub fn forward_fault(message: pb::ForwardFault) -> (Fault, pb::ForwardFault) {
     (fault.clone(), fault_to_wire(&fault))
 }
 
-/// Joins the chunks of a snapshot.
+/// Reassembles a snapshot from its chunks.
 pub fn gather(chunks: Vec<pb::SnapshotChunk>, size_max: u64) -> Result<(pb::Vote, Bytes), String> {
     let chunks = stream::iter(chunks.into_iter().map(Ok)).boxed();
     let gathered = crate::node::handler::assemble_snapshot(chunks, size_max)

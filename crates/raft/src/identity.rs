@@ -23,7 +23,7 @@ pub(crate) struct OtherCluster {
 }
 
 /// The cluster of this node, shared by all clones. The log and the state machine set it before they
-/// confirm an entry or a snapshot.
+/// acknowledge an entry or a snapshot.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterIdentity(Arc<OnceLock<Arc<ClusterKey>>>);
 

@@ -26,7 +26,7 @@ use crate::watch::Subscriber;
 
 pub(crate) type Raft<RT> = openraft::Raft<Types<RT>, StateMachine>;
 
-/// The consensus library, the log, and what this node knows about the other members.
+/// The openraft handle, the log, and what this node knows about the other members.
 pub(crate) struct Replica<RT: AsyncRuntime> {
     pub(crate) raft: Raft<RT>,
     pub(crate) log: LogReader,
@@ -46,7 +46,7 @@ impl<RT: AsyncRuntime> Replica<RT> {
         &self.peers.auth.own
     }
 
-    /// A copy of the consensus library's newest metrics.
+    /// A copy of openraft's newest metrics.
     pub(crate) fn metrics(&self) -> Metrics<RT> {
         self.raft.metrics().borrow_watched().clone()
     }
@@ -64,7 +64,7 @@ impl<RT: AsyncRuntime> Replica<RT> {
     }
 
     /// Picks the target of a leadership transfer, by priority and then by log length. Considers
-    /// only reachable voters that could win an election and that `fit` accepts.
+    /// only reachable voters that could win an election and for which `fit` returns true.
     pub(crate) fn successor(
         &self,
         metrics: &Metrics<RT>,
@@ -84,9 +84,9 @@ impl<RT: AsyncRuntime> Replica<RT> {
 
     /// Starts a leadership transfer, if this node is the leader.
     ///
-    /// From then on, the consensus library refuses all requests, and the transfer cannot be
-    /// aborted. So this node steps down if the successor has not taken over after
-    /// [`Timing::transfer_leadership`]. An ordinary election follows, which this node may win.
+    /// From then on, openraft refuses all requests, and the transfer cannot be aborted. So this
+    /// node steps down if the successor has not taken over after [`Timing::transfer_leadership`].
+    /// An ordinary election follows, which this node may win.
     pub(crate) fn transfer_leadership(&self, successor: NodeId) {
         let LeaderView::Leading { term } = self.leader_view.now() else { return };
         let own_vote = Vote::new_committed(term, self.own().node_id());
@@ -100,8 +100,8 @@ impl<RT: AsyncRuntime> Replica<RT> {
                 return;
             }
             tracing::warn!(%successor, "the leadership transfer timed out; stepping down");
-            // Step down by voting in the next term. A slow successor can still get this vote, after
-            // the usual comparison of the logs.
+            // Step down by voting for the successor in the next term. A slow successor can still
+            // get this vote, if its log is up to date.
             let mut request = VoteRequest::new(Vote::new(term + 1, successor), log.last());
             request.leadership_transfer_from = Some(own_vote);
             let _ = raft.vote(request).await;
@@ -139,7 +139,7 @@ impl<RT: AsyncRuntime> Replica<RT> {
         }
     }
 
-    /// Stops the consensus library.
+    /// Stops openraft.
     pub(crate) async fn shutdown(&self) {
         if let Err(error) = self.raft.shutdown().await {
             tracing::warn!(%error, "the consensus task did not stop cleanly");

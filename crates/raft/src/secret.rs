@@ -3,8 +3,8 @@
 //! 16 random bytes are generated at initialisation, and written into every log entry that lists the
 //! members. A node proves that it knows them without sending them (`peer/grpc/handshake.rs`).
 //!
-//! Refusals, responses to clients and log lines never show the secret. Without TLS, it can still be
-//! read from the entries and snapshots that travel between two members.
+//! Refusals, responses to clients and log lines never show the secret. Without TLS, an eavesdropper
+//! can still read it from the entries and snapshots that travel between two members.
 
 use std::fmt;
 

@@ -1,6 +1,6 @@
 //! Applies committed log entries to the lease state, and publishes the result.
 //!
-//! One task of the consensus library owns the state. Other tasks have three ways to see it:
+//! One openraft task owns the state. Other tasks have three ways to see it:
 //! * [`Progress`], a watch channel with the newest summary of the state;
 //! * the feed of [`Change`]s, a bounded broadcast channel with every applied batch;
 //! * queries that the owning task runs ([`crate::Node::query`]).
@@ -244,8 +244,8 @@ impl<RT: AsyncRuntime> RaftStateMachine<Types<RT>> for StateMachine {
         }
     }
 
-    /// Checks the snapshot, stores it durably and replaces the state. The document contains the
-    /// metadata, so the first argument is not needed.
+    /// Checks the snapshot, stores it durably and replaces the state. The snapshot data contains
+    /// the metadata, so the first argument is not needed.
     async fn install_snapshot(&mut self, _: &SnapshotMeta, data: SnapshotData) -> io::Result<()> {
         let (file, identity) = (self.file.clone(), self.outputs.identity.clone());
         // Free the old state first, to limit peak memory. It is not needed after an error, because

@@ -42,7 +42,7 @@ pub struct NodeStatus {
     pub serving: bool,
     /// The members as this node knows them, ascending by id.
     pub members: Vec<Member>,
-    /// The members that vote. New members vote only when they have the whole log.
+    /// The members that vote. New members vote only after they have caught up with the log.
     pub voters: BTreeSet<NodeId>,
     /// The failure that stopped the node permanently.
     pub failed: Option<NodeFailure>,

@@ -8,7 +8,8 @@
 //! waiting call is refused. Expensive work waits in a fair queue for its *turn*.
 //!
 //! An admitted request can still fail validation, or find a full queue in its session, in the
-//! proposer, or while waiting for a turn. The port limits connections, memory and message size.
+//! proposer, or while waiting for a turn. Connections, memory and message size are limited earlier,
+//! at the client port.
 
 use leasehold_access::rpcs::Rpc;
 use leasehold_api::Problem;
@@ -26,9 +27,9 @@ use tokio_util::sync::CancellationToken;
 const CONCURRENT_READS: usize = 64;
 /// How many large responses are built concurrently. A page of a list can take a megabyte of memory.
 const CONCURRENT_LARGE_RESPONSES: usize = 2;
-/// The additional memory of a waiting call.
+/// Memory that a waiting call uses in addition to an ordinary call, in bytes.
 const WAITING_BYTES: usize = 4 << 10;
-/// The additional memory of a watch.
+/// Memory that a watch uses in addition to an ordinary call, in bytes.
 const WATCH_BYTES: usize = 6 << 10;
 
 /// The admission checks for a call, in addition to the cluster id and permission checks.
@@ -51,9 +52,11 @@ pub(crate) struct Admission {
     sessions: Pool,
     watches: Quota,
     waiting_calls: Quota,
-    /// Without a permit, the waiting claim of a disconnected client stays until it expires.
+    /// Limits the pending withdrawals. At the limit, the waiting claim of a disconnected client
+    /// stays queued until it expires.
     pub(crate) withdrawals: Quota,
-    /// A session without a permit continues, but does not push the events of further claims.
+    /// Limits the subscriptions to claim events. At the limit, a session continues, but does not
+    /// push the events of further claims.
     pub(crate) subscriptions: Quota,
     pub(crate) read_turns: FairSemaphore,
     pub(crate) large_answer_turns: FairSemaphore,
@@ -130,8 +133,8 @@ impl Admission {
         })
     }
 
-    /// At `sessions_max`, this evicts a session, because the new session may belong to a lease
-    /// holder.
+    /// Admits a session. At `sessions_max`, it evicts another session instead of refusing this one,
+    /// which may belong to a lease holder.
     pub(crate) fn permit_session(&self, context: &Context) -> Result<PoolPermit, Fault> {
         context.call.add_overhead(STREAM_BYTES)?;
         Ok(self.sessions.take(context.source()))
@@ -159,9 +162,10 @@ impl Admission {
         Ok(())
     }
 
-    /// Throttles the response to a multi-claim renewal if the client's address is over its work
-    /// budget, because renewals are applied faster than a node can send their responses.
-    /// `behind` is the number of claims in the renewals queued after this one.
+    /// Delays the response to a multi-claim renewal while the client's address is over its work
+    /// budget (its share of CPU time). This is needed because a node applies renewals faster than
+    /// it can send their responses. `behind` is the number of claims in the renewals queued after
+    /// this one.
     pub(crate) async fn wait_for_response_turn(
         context: &Context,
         answer: &Answer,

@@ -1,4 +1,4 @@
-//! A backup from the disk of a stopped node, for an operator who has lost the other nodes.
+//! Makes a backup from the disk of a stopped node, for an operator who has lost the other nodes.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -10,8 +10,8 @@ use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
 const NAME: &str = "leasehold-clients";
-/// The names of the threads that serve clients. A panic there ends only its task, so that one bad
-/// request cannot stop every node.
+/// The names of the threads that serve clients. A panic on these threads ends only the task, not
+/// the process, so that one bad request cannot crash every node.
 pub const CLIENT_THREADS: &[&str] = &[NAME, leasehold_host::HTTP_THREAD];
 /// Each thread polls tokio's global queue after this many tasks. The tasks that carry the cluster's
 /// responses are in that queue, because another thread wakes them. With tokio's default, they would

@@ -84,7 +84,7 @@ impl Daemon for Pipeline {
             [],
             spare,
         );
-        // During a replacement, two members can have the same name.
+        // While a member is being replaced, two members can have the same name.
         let mut peers: Vec<_> =
             measured.peers.values().map(|it| ([it.name.as_str()], it)).collect();
         peers.sort_by_key(|(name, peer)| (*name, !peer.answers));

@@ -17,7 +17,7 @@ use crate::pipeline::Pipeline;
 
 /// The time that a live client needs to reconnect to another node on a fast network.
 const RECONNECT: Duration = Duration::from_secs(2);
-/// The round trips and fsyncs that a new connection and its first request take.
+/// Number of round trips and fsyncs needed for a new connection and its first request.
 const LATENCIES_PER_RECONNECT: u32 = 8;
 
 /// A waiting claim, and the revision of its last applied request on a connection.

@@ -90,7 +90,8 @@ impl Recorder {
             return;
         }
         let (this, node) = (self.clone(), self.node.clone());
-        // No batch is applied while this runs, so the hub cannot have a later batch yet.
+        // No batch is applied while this closure runs, so no later event can arrive before
+        // `counted_at` is set.
         let count = move |state: &LeaseState| {
             let mut found = vec![(0, 0); this.monitor.prefixes.labels().count()];
             for (name, leases, waiters) in state.counts() {

@@ -245,7 +245,8 @@ impl Pipeline {
         self.node.propose(context.source(), Command::Withdraw { request, silent_after: None })
     }
 
-    /// Tags a request's connection: its number plus an offset that differs per node and restart.
+    /// The tag of a request's connection: the connection's number plus an offset that differs per
+    /// node and restart.
     pub(crate) fn connection_tag(&self, context: &Context) -> ConnectionTag {
         let offset = self.node.own().node_id().0 ^ self.incarnation.wrapping_mul(0x9E37_79B9);
         ConnectionTag(offset.wrapping_add(context.source().connection) as u32)
@@ -287,7 +288,7 @@ fn claims_in(answer: &mut Answer) -> impl Iterator<Item = (usize, &mut ClaimAnsw
     one.into_iter().chain(renewed.filter_map(|(at, item)| Some((at, item.as_mut().ok()?))))
 }
 
-/// The response to a command, from its finished outcome.
+/// Builds the response to a command from an outcome that has passed through `after_log`.
 pub(crate) fn encode<C: LeaseCommand>(outcome: &Outcome) -> Result<C::Response, Problem> {
     C::encode(&outcome.answer, outcome.revision).ok_or_else(|| unexpected(&outcome.answer))
 }

@@ -60,8 +60,8 @@ pub async fn serve_with(
     run(config, machine, listeners, ClientThreads::none(), shutdown.boxed()).await
 }
 
-/// Runs a node. It is not an `async fn`, because every calling crate would then recompile the whole
-/// node.
+/// Runs a node. It is not an `async fn`, because every calling crate would then compile the node's
+/// whole future again.
 fn run(
     config: Config,
     machine: Machine,

@@ -42,7 +42,8 @@ pub(crate) struct RunningNode {
     pub(crate) clients: Port,
     pub(crate) peers: Port,
     pub(crate) tasks: JoinSet<TaskFailure>,
-    /// Also ends the streams of clients if the node is dropped.
+    /// Signals the shutdown. It is a drop guard, so that dropping the node also ends the streams of
+    /// clients.
     pub(crate) stopping: DropGuard,
     pub(crate) monitor: Arc<Monitor>,
     /// The history, and the disk and the incarnation with which it is saved.

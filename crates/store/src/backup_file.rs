@@ -1,8 +1,8 @@
 //! The backup file format.
 //!
-//! A backup has all values as they were at one moment, but no high-water marks. Marks that are set
-//! after the backup would be lost anyway, so a restored store has a floor instead, which refuses
-//! every token issued before the restore.
+//! A backup is a consistent snapshot of all values. It has no high-water marks, because they would
+//! be outdated at the restore. Instead, a restored store has a floor that refuses every token
+//! issued before the restore.
 //!
 //! A file begins with the line [`HEAD`]. The parts follow in the order sent. Each has the length of
 //! the message (u32, little-endian), the message, and its CRC-32C. The last part contains the entry
@@ -13,12 +13,12 @@ use std::io::{self, Read};
 use leasehold_api::pb::store::v1 as pb;
 use leasehold_api::{seal, unseal};
 
-/// The first line of a file of `leasehold data backup`.
+/// The first line of a file written by `leasehold data backup`.
 pub const HEAD: &[u8] = b"leasehold data backup 1\n";
 /// The maximum size of a part. A part ends after 1 MiB, and its last value adds at most 1 MiB.
 const PART_BYTES_MAX: usize = 4 << 20;
 
-/// The bytes of one part in the file.
+/// Encodes one part of a backup for the file.
 pub fn encode_backup_part(part: &pb::BackupResponse) -> Vec<u8> {
     let sealed = seal(part);
     [&(sealed.len() as u32).to_le_bytes()[..], &sealed].concat()

@@ -56,7 +56,7 @@ pub struct Config {
     pub queue_max: usize,
     /// Whether the store checks the whole database before it accepts requests.
     pub verify_on_open: bool,
-    /// Threads of the async runtime, which the program's main function creates.
+    /// Number of threads of the async runtime. The program's main function creates the runtime.
     pub runtime_threads: usize,
     /// The access file. `None` disables access control.
     pub access: Option<PathBuf>,

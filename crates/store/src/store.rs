@@ -84,8 +84,8 @@ impl Store {
         self.apply(Source::NODE, request).await.map(drop)
     }
 
-    /// Applies a request. An unbound store binds only to the configured cluster, because it could
-    /// not restart otherwise.
+    /// Applies a request. An unbound store binds only to the configured cluster, because any other
+    /// binding would make its next start fail.
     pub(crate) async fn apply(
         &self,
         source: Source,
@@ -112,8 +112,8 @@ impl Store {
     }
 
     /// Reads with a permit from `admit`, and returns the permit, too. While the engine raises the
-    /// high-water mark, the read does not hold a permit, because an fsync can be slow. `admit` gets
-    /// the number of bytes that wait for the permit.
+    /// high-water mark, the read does not hold a permit, because an fsync can be slow. The argument
+    /// of `admit` is the size of the page that is already in memory, or 0.
     pub(crate) async fn read<P, F: Future<Output = Result<P, Problem>>>(
         &self,
         source: Source,

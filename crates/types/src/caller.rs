@@ -1,4 +1,4 @@
-//! Callers: the clients between which limits and queues are shared fairly.
+//! Callers: the client identities for per-client limits and fair queues.
 
 use core::fmt;
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -24,7 +24,7 @@ impl Caller {
 
     /// The bits that distinguish principals from addresses.
     const KIND: u64 = 0b11 << 62;
-    /// No IPv6 address begins with these bits.
+    /// The `KIND` bits of a principal. No assigned IPv6 address begins with them.
     const PRINCIPAL: u64 = 0b01 << 62;
 
     /// Whether the caller is authenticated.

@@ -65,8 +65,8 @@ pub struct ClaimAnswer {
     pub slot: Option<u32>,
     /// Waiting or held.
     pub standing: Standing,
-    /// Deadline minus the lease time at which this request was applied, in ms. The claim lasts at
-    /// least this long, counted from just before the client sent the request.
+    /// The time left until the claim's deadline when this request was applied, in ms. The claim
+    /// lasts at least this long, counted from just before the client sent the request.
     pub valid_for_ms: u64,
     /// The proof of the grant. The server adds it, because the state machine knows no keys.
     pub proof: Option<GrantProof>,

@@ -20,7 +20,8 @@ const HOLDER_BYTES_MAX: usize = 256;
 /// Longest note, in bytes of UTF-8.
 pub const NOTE_BYTES_MAX: usize = 1_024;
 
-/// Longest name of a resource with slots, in bytes of UTF-8. The names of the slots are longer.
+/// Longest name of a resource with slots, in bytes of UTF-8. It is lower than the usual limit,
+/// because slot names append `#` and a number.
 pub const SEMAPHORE_NAME_BYTES_MAX: usize = 200;
 
 /// Longest cluster id, in bytes of UTF-8.
@@ -258,8 +259,8 @@ impl fmt::Debug for RequestId {
     }
 }
 
-/// A proof that a cluster has granted a lease with its token. Stores check it if they have the
-/// cluster's keys.
+/// A signature that proves that a cluster has granted a lease with this token. Stores check it if
+/// they have the cluster's keys.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct GrantProof([u8; Self::BYTES]);
 

@@ -8,10 +8,11 @@ use core::time::Duration;
 use crate::bad_field::BadField;
 
 /// The number of a grant. Every later grant in the cluster has a larger number, even if it is for
-/// another resource. A number is never reused.
+/// another resource. A number is never reused. Only shared leases that are held together have the
+/// same token.
 ///
-/// Only the lease state machine issues tokens, one for each grant. The idea is Chubby's sequencer
-/// (Burrows, OSDI 2006, section 2.4); the name is Kleppmann's (2016).
+/// Only the lease state machine issues tokens. The idea is Chubby's sequencer (Burrows, OSDI 2006,
+/// section 2.4); the name is Kleppmann's (2016).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FencingToken(NonZeroU64);
 

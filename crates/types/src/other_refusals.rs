@@ -85,7 +85,7 @@ table! {
             /// The id of the store's own cluster.
             cluster_id: String,
         } => "WRONG_CLUSTER", FailedPrecondition, OTHER, NOT_APPLIED, NEVER;
-        /// The client's stores do not all use the same database.
+        /// The client's store endpoints do not all use the same database.
         ///
         /// Correct `LEASEHOLD_STORE`. After a restore of the database, restart the client.
         #[error("the stores that this client uses do not have the same database, so one store \
@@ -134,7 +134,7 @@ table! {
             /// The largest sequence seen under that token.
             mark_sequence: u64,
         } => "MARK_CHANGED", Aborted, OTHER, NOT_APPLIED, NEVER;
-        /// The store or this client has reached its limit of resources.
+        /// The store tracks too many resource names, in total or for this client.
         ///
         /// Run `leasehold data prune`, or raise the named limit.
         #[error("{reached}; run `leasehold data prune PREFIX` to delete the marks of resources \

@@ -12,8 +12,8 @@ pub struct SlotMap {
     pub slots: u32,
     /// The slots of each holder, in ascending order.
     pub holders: BTreeMap<Holder, Vec<u32>>,
-    /// The map covers only the slots below this number. It equals `slots`, unless more than
-    /// [`Self::LEASES_MAX`] are taken.
+    /// The map covers only the slots below this number. It equals `slots`, unless the map was
+    /// truncated, for example at [`Self::LEASES_MAX`] taken slots.
     pub complete_below: u32,
 }
 

@@ -8,7 +8,7 @@ use crate::bad_field::BadField;
 use crate::names::{Holder, Note, PrincipalName};
 use crate::numbers::{FencingToken, HoldTime, LockDelay};
 
-/// Who may hold a resource at the same time.
+/// The kind of a lease, which determines how many clients may hold the resource at the same time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LeaseKind {
     /// Only one holder.

@@ -27,7 +27,7 @@ const answers = { health: null, list: null, detail: null };
 const problems = { health: null, list: null, detail: null };
 /** The servers' time minus the browser's time. */
 let clockOffset = null;
-/** A lone resource is selected automatically, but only until the first selection. */
+/** Whether to select the only resource automatically. False after the first selection. */
 let maySelect = true;
 /** Whether the row of a newly selected resource still has to be scrolled into view. */
 let mustScroll = false;
@@ -132,7 +132,7 @@ function shortTokens({ token, mark }) {
   return [shortToken(token, digits), shortToken(mark, digits)];
 }
 
-/** Reads "03:12" as its last occurrence, and "2026-12-21 03:12:30" as written. NaN if invalid. */
+/** Parses "2026-12-21 03:12:30", or "03:12" (its most recent occurrence). NaN if invalid. */
 function parseTime(text) {
   const match = /^(?:(\d{4}-\d\d-\d\d)[ T])?(\d\d?)(:\d\d(?::\d\d(?:\.\d+)?)?)Z?$/.exec(text);
   if (!match) return NaN;
@@ -278,7 +278,7 @@ const emptyRow = name => ({
   name, leases: [], held: [], lost: [], waiting: [], delays: [], refusals: [],
   holders: 0, queueLength: 0, mayForce: false, kind: '', slots: 0, slotMap: null, shares: [],
 });
-/** A response has only the oldest leases of a resource with many holders. */
+/** Whether the response omits leases. With many holders, it has only the oldest leases. */
 const lacksLeases = row => row.holders > row.held.length;
 const shareOf = (row, slot) =>
   row.shares.find(({ runs }) => runs.some(({ first, last }) => first <= slot && slot <= last));
@@ -286,8 +286,8 @@ const searchedSlot = row =>
   (splitName(view.prefix).resource === row.name ? splitName(view.prefix).slot : null);
 
 /**
- * Divides all slots into shares: one for each holder, one without an owner, and one that the answer
- * leaves out. A share has runs of consecutive slots, because a resource can have a million slots.
+ * Divides all slots into shares: one for each holder, one for unowned slots, and one for slots not
+ * in the response. A share stores ranges of slots, because a resource can have a million slots.
  */
 function sharesOf({ slots, holders, complete_below }) {
   const share = (name, tone, flags) => ({ name, tone, ...flags, size: 0, runs: [] });
@@ -337,14 +337,14 @@ function rowsOf(answer) {
     if (refusal.time_ms < from || (view.at && refusal.time_ms > to)) continue;
     const row = rowOf(splitName(refusal.resource).resource);
     const lease = row.leases.findLast(({ token }) => token === refusal.token);
-    // The store has its own clock, but it cannot have seen the mark before that token was granted.
+    // Correct for the store's clock skew: a refusal cannot precede the grant of the mark's token.
     const earliest = row.leases.find(({ token }) => token === refusal.mark)?.since_ms + 1 || 0;
     row.refusals.push({ ...refusal, lease, time_ms: Math.max(refusal.time_ms, earliest) });
   }
   for (const row of rows.values()) {
     row.leases.sort((a, b) => a.since_ms - b.since_ms);
     row.answer = answer;
-    // The response has the live claims of only the first resources.
+    // A truncated response has live claims only for the first resources by name.
     row.lacksClaims = answer.more_resources && row.name > answer.resources.at(-1).resource;
   }
   return rows;
@@ -614,7 +614,7 @@ function drawWaiter({ holder, since_ms }, y, scale) {
     fitsLeft ? text('end', x - 10, y, title) : text('', x + 10, y, title));
 }
 
-/** Fills the rest of a slot's lane if the response lacks its lease, because it would look free. */
+/** Fills a slot's lane if the response omits its lease, so that the slot does not look free. */
 function drawMissingLease(row, slot, y, height, scale) {
   const share = shareOf(row, slot);
   const isOwn = lease => lease.slot === slot;
@@ -697,7 +697,7 @@ function drawResource(row, scale, isSelected) {
     shapes.push(drawBar(bar, scale, areStairs));
   }
   for (const refusal of row.refusals.slice(-EVENTS_MAX)) {
-    // In a shared lane the line runs below the bars, because it would strike out the next holder.
+    // In a shared lane the line runs below the bars, so that it does not cross the next label.
     const lane = barOf(refusal) ?? firstLane;
     const y = lane.y + (hasOwnLane(refusal) ? lane.height / 2 : lane.height + 2);
     shapes.push(drawRefusal(refusal, barOf(refusal), y, hasOwnLane(refusal) ? 10 : 7, scale),
@@ -746,7 +746,7 @@ function serverCard(server, allFindings) {
   const about = check => toneOf(findings.filter(finding => finding.reason === check));
   const figure = (title, value, format, tone = '') =>
     value && html('div', html('dt', title), html(`dd.${tone}`, format(value)));
-  /** A figure that is shown if `isUsual`, or if a finding is about it. */
+  /** A metric that is shown if `isUsual` is true, or if a finding refers to it. */
   const checked = (check, isUsual, ...content) =>
     (isUsual || about(check)) && figure(...content, about(check));
   const { name, address, role, version, unready, error } = server;
@@ -1168,7 +1168,7 @@ function setBearer(bearer) {
   refresh();
 }
 
-/** Goes to a time with at most this range. A time in the future returns to live mode. */
+/** Moves the view to `time`, with a range of at most `rangeMax`. A future time means live mode. */
 const goTo = (time, rangeMax = Infinity) => change({
   at: time < now() ? Math.max(SECOND, Math.round(time)) : null,
   range: Math.min(timeWindow().range, rangeMax),
@@ -1241,7 +1241,7 @@ function onKey(event) {
 
 // ---- Start ----
 
-// A shared link has no key, so a new tab asks the other tabs. Only this origin can use the channel.
+// A shared link lacks the API key, so a new tab gets it from other tabs of the same origin.
 const tabs = new BroadcastChannel('key');
 tabs.onmessage = ({ data }) => {
   const key = sessionStorage.getItem('key');

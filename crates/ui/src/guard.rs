@@ -15,10 +15,11 @@ use subtle::ConstantTimeEq;
 
 use crate::Rejection;
 
-/// The custom header that every API call must carry. Its value is the key, if there is one.
+/// The custom header that every API call must carry. Its value is the secret key, if the server has
+/// one.
 const CSRF_HEADER: &str = "leasehold-ui";
 
-/// Which requests the server accepts.
+/// Decides which requests the server accepts.
 #[derive(Clone, Debug, Default)]
 pub struct RequestGuard {
     /// The secret that each call must have. A server with credentials of its own needs one.

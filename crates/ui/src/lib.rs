@@ -39,8 +39,8 @@ const FILES: [(&str, &str, &str); 3] = [
     ("/page.js", "text/javascript; charset=utf-8", include_str!("../page/page.js")),
 ];
 
-/// The headers of every response. Under this policy the browser refuses `innerHTML`, so a resource
-/// name cannot inject a script.
+/// The headers of every response. The Content Security Policy makes the browser refuse `innerHTML`,
+/// so a resource name cannot inject a script.
 const HEADERS: [(&str, &str); 5] = [
     (
         "content-security-policy",

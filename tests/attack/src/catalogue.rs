@@ -23,7 +23,8 @@ pub(crate) struct Attack {
     pub(crate) from: Origin,
     pub(crate) setup: Setup,
     pub(crate) guarantee: Guarantee,
-    /// The minimum of each count after 10 s. Below it, the attack fails as too weak.
+    /// The minimum value of each of the attacker's counters after 10 s. Below it, the test fails,
+    /// because the attack was too weak.
     pub(crate) minimum: &'static [(&'static str, u64)],
     /// Whether the attack harms a build without the defences. If not, it is only a regression test.
     pub(crate) harms_undefended: bool,

@@ -32,7 +32,7 @@ impl Findings {
         Self(Arc::default())
     }
 
-    /// Marks the beginning of the attack. Later reports of harm say how long ago that was.
+    /// Marks the beginning of the attack. Reports of harm include the time since then.
     pub(crate) fn attack_begins(&self) {
         self.0.lock().attack_began = Some(Instant::now());
     }

@@ -35,7 +35,7 @@ use trial::Profile;
 
 pub(crate) use leasehold_testkit::Outcome;
 
-/// The attacker must keep up with the servers, which have the same allocator.
+/// The attacker uses the same allocator as the servers, because it must keep up with them.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

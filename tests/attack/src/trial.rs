@@ -32,7 +32,7 @@ const MEMORY_MAX: u64 = 1 << 30;
 const MEMORY_DANGEROUS: u64 = 3 << 30;
 /// Maximum ratio between the 99th percentiles with and without the attack.
 const SLOWDOWN_MAX: u32 = 10;
-/// The lower bound for the baseline p99, which is measured without the attack.
+/// If the p99 without the attack is below this value, this value is used as the baseline.
 const LATENCY_FLOOR: Duration = Duration::from_millis(2);
 
 /// The kind of harm that the machine itself can cause, by a slow disk or by other load.

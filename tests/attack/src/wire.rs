@@ -57,7 +57,7 @@ impl RawClient {
         let stream = target.connect(to).await?;
         let mut settings = h2::client::Builder::new();
         settings.initial_window_size(bytes).initial_connection_window_size(bytes);
-        // Otherwise the library would close a connection with too many unread responses.
+        // Otherwise `h2` would close a connection with too many unread responses.
         settings.data_frame_budget(usize::MAX >> 1);
         let (requests, connection) = settings.handshake(stream).await?;
         let driver = tokio::spawn(async move {
@@ -68,7 +68,7 @@ impl RawClient {
         Ok(wire)
     }
 
-    /// Whether the connection for gRPC is closed.
+    /// Whether the HTTP/2 connection is closed.
     pub(crate) fn is_closed(&self) -> bool {
         self.http2.as_ref().is_some_and(|(_, driver)| driver.is_finished())
     }

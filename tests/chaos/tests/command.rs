@@ -14,7 +14,8 @@ fn a_missing_prerequisite_is_reported_with_exit_code_2() {
         let output = chaos(&arguments);
         let text = String::from_utf8_lossy(&output.stderr).into_owned();
         assert_eq!(output.status.code(), Some(2), "{text}");
-        // Without root, the command complains about that first. With root, the program is missing.
+        // Without root, the error is about the prerequisites. With root, it is about the missing
+        // binary.
         assert!(
             text.contains("/nowhere/leasehold") || text.contains("missing prerequisites:"),
             "{text}"

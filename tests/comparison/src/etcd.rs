@@ -62,8 +62,7 @@ const HELD: OpError = OpError("HELD");
 const NOT_HOLDER: OpError = OpError("NOT_HOLDER");
 
 impl Cluster {
-    /// Opens a link for each client. The clients share the connections, which are spread over the
-    /// endpoints.
+    /// Creates the clients. They share the connections, which are spread over the endpoints.
     pub(crate) async fn open(
         endpoints: &[String],
         way: LockMethod,

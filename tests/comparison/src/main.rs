@@ -38,7 +38,7 @@ type Failure = Box<dyn Error + Send + Sync>;
 
 /// The timeout of an operation.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// The same values as in `leasehold bench`.
+/// These constants have the same values as in `leasehold bench`.
 const TTL: Duration = Duration::from_secs(10);
 const VALUE_BYTES: usize = 100;
 

@@ -32,8 +32,8 @@ pub(crate) fn instructions_per_command(part: &Microbenchmark) -> Outcome<u64> {
 }
 
 /// Counts the instructions of one run. The directory and the environment are always the same,
-/// because the lengths of paths and variables influence the allocator. This changes some counts by
-/// a tenth.
+/// because the lengths of paths and variables influence the allocator, which can change a count by
+/// 10 %.
 fn instructions(part: &Microbenchmark, times: u32) -> Outcome<u64> {
     let program = std::env::current_exe()?;
     let (Some(directory), Some(name)) = (program.parent(), program.file_name()) else {

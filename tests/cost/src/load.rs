@@ -68,8 +68,8 @@ impl<'a> Load<'a> {
         }
     }
 
-    /// Pauses the node, sends one command for each client, and waits for all responses. The runtime
-    /// must resume the node.
+    /// Pauses the node, sends one command for each client, and waits for all responses. The tokio
+    /// runtime must resume the node when its thread parks.
     async fn send_batch(&mut self, commands: Vec<Command>) -> Outcome<Vec<pb::Lease>> {
         self.node.pause();
         let shares = self.connections.iter_mut().zip(commands.chunks(CLIENTS_PER_CONNECTION));
@@ -135,7 +135,8 @@ async fn call(mut client: LeaseServiceClient<Channel>, command: Command) -> Outc
     })
 }
 
-/// The lease in a response. Only a success is accepted, because a refusal costs less.
+/// The lease in a response. Fails on a refusal, because a refusal costs less and would distort the
+/// measurement.
 fn lease_in(answer: Message) -> Outcome<Option<pb::Lease>> {
     let claim = match &answer {
         Message::Released(released) if released.was_held => return Ok(None),

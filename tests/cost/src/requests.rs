@@ -126,7 +126,7 @@ impl Meter {
     }
 }
 
-/// The instructions of all threads. The first call switches counting on.
+/// The instruction count of all threads. The first call switches counting on.
 fn instructions(node: &Daemon) -> Outcome<u64> {
     let output = Command::new("vgdb")
         .arg(format!("--pid={}", pid(node)?))
@@ -138,7 +138,8 @@ fn instructions(node: &Daemon) -> Outcome<u64> {
     sum_of("events-", &String::from_utf8_lossy(&output.stdout))
 }
 
-/// The calls that strace has written to the node's log. An interrupted call has a second line.
+/// Number of system calls that strace has written to the node's log. The second line of an
+/// interrupted call is not counted.
 fn system_calls(node: &Daemon) -> Outcome<u64> {
     Ok(node.log().lines().filter(|line| !line.contains(" resumed>")).count() as u64)
 }

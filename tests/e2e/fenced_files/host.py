@@ -44,7 +44,7 @@ def client():
 
 
 def call_object(recipe, location, token, name, paused, fault=None):
-    """The fault hits the first attempt of the first three PUTs. A 409 prevents the write. Other faults follow it."""
+    """The fault hits the first attempt of the first three PUTs. A 409 prevents the write. Other faults occur after the write."""
     from botocore.awsrequest import AWSResponse
     from botocore.exceptions import BotoCoreError
     from urllib3 import HTTPResponse

@@ -276,8 +276,8 @@ pub fn binary() -> &'static Path {
     Path::new(env!("CARGO_BIN_EXE_leasehold"))
 }
 
-/// The program of `launch.c`. It replaces `setsid`, `script` and GNU `env`, which differ between
-/// systems.
+/// The path of the program built from `launch.c`. It replaces `setsid`, `script` and GNU `env`,
+/// which differ between systems.
 pub fn launch() -> &'static Path {
     static PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| {
         let directory = Path::new(env!("CARGO_TARGET_TMPDIR"));

@@ -22,7 +22,7 @@ IP = "10.99.0.1"
 IMAGE = "leasehold:local"
 TOOLS = ROOT / "target" / "kubernetes" / "bin"
 SIGNALS = [signal.SIGINT, signal.SIGTERM, signal.SIGHUP]
-# The kubelet would change these for the whole machine.
+# The kubelet would change these sysctls for the whole machine.
 SYSCTLS = ["vm/overcommit_memory", "vm/panic_on_oom", "kernel/panic", "kernel/panic_on_oops", "kernel/keys/root_maxkeys", "kernel/keys/root_maxbytes"]
 CONTROLLERS = [
     "statefulset",

@@ -30,7 +30,7 @@ class Release:
         return f"{service}.{self.namespace}.svc:{port}"
 
     def block(self, words, document="kubernetes.md", language="sh"):
-        """The one block of a document with these words, for this namespace."""
+        """The only code block of a document that contains these words, adapted to this namespace."""
         return block(document, words, language).replace(".default.svc", f".{self.namespace}.svc")
 
     def shell(self, script):

@@ -322,7 +322,7 @@ def test_two_stores_in_postgresql_refuse_a_late_write_even_after_a_restart(relea
 
 @pytest.mark.long
 def test_prometheus_finds_all_servers_with_the_labels_of_the_alerts(release):
-    """The test turns the PodMonitor into targets itself, because it has no image of the operator."""
+    """The test turns the PodMonitor into targets itself, because it has no image of the Prometheus Operator."""
     group, schema = "monitoring.coreos.com", {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
     create(
         *(

@@ -99,7 +99,7 @@ def test_unsafe_scaling_at_worst_loses_the_quorum_and_can_be_undone(release):
         served = kubectl("get", "endpointslices", "--selector=kubernetes.io/service-name=leasehold-store", "--output=jsonpath={..targetRef.name}")
         assert served == "leasehold-store-0", f"clients reach {served}"
         scale("leasehold-store", 1)
-        # This upgrade waits for the new pods, which wait to be added.
+        # This upgrade waits for the new pods, which are not ready until they are added to the cluster.
         pods = {release.get("pods")[f"leasehold-{number}"]["metadata"]["uid"] for number in range(3)}
         release.shell(advice(assert_fails(release.try_helm("upgrade", "--set=nodes.replicas=5"), "kubectl has scaled"), "--replicas=5"))
         notes = release.helm("upgrade", "--set=nodes.replicas=5,image.tag=next")

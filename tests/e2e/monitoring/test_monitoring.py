@@ -20,7 +20,8 @@ RULES = (MONITORING / "alerts.yml").read_text()
 GUIDE = (ROOT / "docs" / "alerts.md").read_text()
 ALERTS = re.findall(r"- alert: (\w+)", RULES)
 PREFIXES = 'prefixes = ["jobs/", "billing/"]\n'
-# One client gets half of the claims. The timeouts are long, because a busy machine must cause no election and no SlowMember.
+# One client may use half of the claims. The timeouts are long, so that a busy machine causes no election and no
+# SlowMember alert.
 CLAIMS_MAX = 8
 NODE_SETTINGS = f'[cluster]\nclaims_max = {CLAIMS_MAX}\n[timing]\nelection_min = "4s"\nelection_max = "5s"\n'
 # Seconds. Prometheus scrapes once a second, so only a failing test waits this long.

@@ -65,7 +65,8 @@ pub(super) fn sign(files: &SecurityFiles, name: &str, host: &str, until: i32) {
 async fn a_healthy_cluster_gets_no_warning() {
     let files = SecurityFiles::new();
     let mut options = files.options();
-    // The limits of the checks follow from these values, and this machine can be busy.
+    // Long timeouts, because `doctor` derives its thresholds from them and this machine can be
+    // busy.
     options.node_config += "[timing]\nheartbeat = '2s'\nelection_min = '8s'\nelection_max = '9s'";
     let cluster = Cluster::start_with(3, options).await;
     let is_ready = async || {
@@ -77,7 +78,7 @@ async fn a_healthy_cluster_gets_no_warning() {
         ready.then_some(())
     };
     eventually("a call on each link", is_ready).await;
-    // A server that stalls while `doctor` samples its clock has no rate in that report.
+    // A server that stalls while `doctor` samples its clock has no clock rate in that report.
     let has_all_rates = async || {
         let doctor = async || files.cli(&cluster, "bob", &DOCTOR).await;
         let output = wait_for_findings(doctor, &[]).await;

@@ -77,7 +77,8 @@ async fn the_history_shows_holders_end_reasons_and_refused_writes() {
     assert!(held.as_secs() >= 1, "events that are printed together have their own times");
 }
 
-/// The paused node learns late that its leader has died, and the restarted one has forgotten it.
+/// Two nodes cannot report the whole outage: the paused node learns late that its leader has died,
+/// and the restarted leader has no record of the outage.
 #[tokio::test]
 async fn the_history_works_without_a_leader_and_reports_the_whole_outage() {
     let mut cluster = Cluster::start(3).await;

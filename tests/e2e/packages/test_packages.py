@@ -378,7 +378,7 @@ def test_the_archived_binary_runs_without_nss_modules_and_refuses_a_bad_config(m
     assert machine.run("systemctl show --value --property ActiveState leasehold-store") == "failed", "the unit starts again"
 
     machine.run("sed -i /colour/d /etc/leasehold/store.toml; systemctl start leasehold-store")
-    # Real modules such as `myhostname` crash only static programs. This one crashes every program that loads it.
+    # Real NSS modules such as `myhostname` crash only static programs. This module crashes every program that loads it.
     run(
         "cc",
         "-shared",

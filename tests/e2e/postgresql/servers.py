@@ -26,7 +26,7 @@ def bin_directory():
 
 
 def chown_to_postgres(directory):
-    """PostgreSQL refuses to run as root."""
+    """Gives the directory to the user `postgres`, because PostgreSQL refuses to run as root."""
     if os.getuid() == 0:
         shutil.chown(directory, "postgres", "postgres")
 
@@ -97,7 +97,7 @@ class Server:
 
 
 def add_standby(primary, name):
-    """From now on, the commits of the primary wait for this standby."""
+    """Starts a synchronous standby. From now on, the commits of the primary wait for it."""
     standby = Server(primary.directory, name, primary.fsync)
     primary.run(
         "pg_basebackup",

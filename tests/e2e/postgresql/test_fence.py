@@ -34,7 +34,7 @@ def assert_pays(primary, cluster, *command):
 
 def test_the_sql_install_is_idempotent_and_grants_applications_only_fencing_access(directory):
     primary = Server(directory, "primary").create().start()
-    # Many databases give the application all new objects.
+    # In many databases, the application has all privileges on new objects by default.
     primary.sql("create role app login", *[f"alter default privileges grant all on {new} to app" for new in ("tables", "sequences", "functions")])
     install(primary.url())
     with primary.connect(autocommit=True) as admin:

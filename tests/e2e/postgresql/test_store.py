@@ -114,7 +114,7 @@ def test_the_store_leaks_no_session_state_to_a_pooler_and_reports_unsupported_mo
                     continue
                 with replicas(directory, pool.url()) as [store]:
                     exercise_all_paths(store, f"pooled/{time.monotonic_ns()}")
-            # The pooler sets these two for each client.
+            # The query skips two settings, because the pooler sets them for each client.
             left = (
                 "select name from pg_settings where source = 'session' and name not in ('application_name', 'client_encoding') "
                 "union select name from pg_prepared_statements where name ~ '^s'"
@@ -131,7 +131,7 @@ def test_a_store_accepts_the_certificates_that_psql_accepts(directory):
         openssl(f"genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256 -out {key}.key")
     openssl("req -x509 -key ca.key -subj /CN=localhost -out ca.crt")
     openssl("req -new -key server.key -subj /CN=localhost -out request")
-    # Only `openssl ca` can choose both dates.
+    # Uses `openssl ca`, because only this command can set both validity dates.
     (server.data / "ca.cnf").write_text(
         "[ca]\ndefault_ca=c\n[c]\ndatabase=index\nnew_certs_dir=.\nrand_serial=yes\nunique_subject=no\n"
         "default_md=sha256\npolicy=p\n[p]\ncommonName=supplied\n"

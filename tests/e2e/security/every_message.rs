@@ -211,8 +211,8 @@ struct TestClient {
     received: Vec<u8>,
 }
 
-/// Each permission alone, everything but each permission, and all permissions for a prefix or for
-/// one name.
+/// The rules to test: each permission alone, all permissions except one, and all permissions for a
+/// prefix or for one name.
 fn rules() -> Vec<(&'static str, Vec<&'static str>)> {
     let others =
         |permission| PERMISSIONS.into_iter().filter(|other| *other != permission).collect();
@@ -364,7 +364,7 @@ async fn every_request_requires_its_permission_and_no_response_leaks_a_secret() 
     let first = ann.acquire(acquire("t/owned", "ann", TTL)).await.unwrap().into_inner();
     let kind = pb::LeaseKind::Shared.into();
     let shared = ann.acquire(pb::AcquireRequest { kind, ..acquire("t/shared", "ann", TTL) }).await;
-    // A second reader and a waiting claim, because a Get shows them in other fields.
+    // Adds a second reader and a waiting claim, because a Get shows them in separate fields.
     let reader = pb::AcquireRequest { kind, ..acquire("t/shared", "ann", TTL) };
     let reader = ann.acquire(reader).await.unwrap().into_inner().lease.unwrap();
     let waiter = wire::acquire_waiting("t/shared", "ann", TTL, TTL);
@@ -463,7 +463,7 @@ fn assert_has_every_message(table: &[Case]) {
     let fields = &messages.find(|message| message.name() == "SessionRequest").unwrap().field;
     let commands = fields.iter().filter(|field| field.oneof_index.is_some());
     let sessions = table.iter().filter(|row| row.method == SESSION);
-    // The first two bytes are the attempt, and the third one has the number of the command's field.
+    // The first two bytes encode `attempt`. The third byte is the protobuf tag of the command.
     let sent: BTreeSet<i32> = sessions.map(|row| i32::from(row.message[2] >> 3)).collect();
     assert_eq!(sent, commands.map(|field| field.number()).collect());
 }

@@ -105,7 +105,8 @@ async fn each_port_accepts_and_identifies_exactly_the_clients_that_its_tls_confi
         member("ann", "trusts; plain_text = true"),
         Arc::new(TlsConnector::load(&bob, Some(files.path("bearer"))).unwrap()),
     ];
-    // The names of these clients, in their order. `?` is anonymous, and `-` is refused.
+    // `expected` lists the principal of each client, in order. `?` is anonymous, and `-` is
+    // refused.
     for (own, keys, expected) in [
         ("", "", "? - - - - ? -"),
         ("server", "", "- ? ? ? ? ? bearer:ci"),

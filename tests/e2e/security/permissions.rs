@@ -120,8 +120,8 @@ async fn a_token_is_public_but_a_request_id_is_a_secret_credential() {
         panic!("{renewed:?}")
     };
     assert_eq!(no.reason, "NOT_OWNER");
-    // The owner can renew. It gets the id and the proof only where it has presented the id, in a
-    // call and on a session.
+    // The owner can renew. The response has the request id and the proof only if the renewal names
+    // that id. This holds for calls and for sessions.
     let both = pb::RenewRequest { request_ids: vec![request.request_id.clone()], ..by_token };
     let command = Some(pb::session_request::Command::Renew(both.clone()));
     let requests = futures_util::stream::iter([pb::SessionRequest { attempt: 1, command }]);

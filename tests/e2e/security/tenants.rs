@@ -65,7 +65,8 @@ async fn an_operator_lists_the_claims_of_a_compromised_principal_and_blocks_its_
     let waiter = pb::AcquireRequest { wait: Some(TTL.try_into().unwrap()), ..slot() };
     let renew = pb::RenewRequest { tokens: vec![], request_ids: vec![waiter.request_id.clone()] };
     on_session(&mut bob, Command::Acquire(Box::new(waiter))).await;
-    // A waiting claim expires after 30 s, and a busy machine can take longer for the commands.
+    // Renews the waiting claim, because it expires after 30 s and the commands can take longer on a
+    // busy machine.
     let mut renewer = bob.clone();
     tokio::spawn(async move {
         let mut ticks = tokio::time::interval(Duration::from_secs(1));
@@ -130,7 +131,7 @@ async fn an_operator_lists_the_claims_of_a_compromised_principal_and_blocks_its_
         assert_eq!(reason(&refusal), "NOT_ALLOWED");
     }
     assert_eq!(columns("get jobs/pool").await[1], second);
-    // Without `inspect`, the command cannot see whether live readers have the token.
+    // This is refused: without `inspect`, the CLI cannot see whether live readers share the token.
     let blind = run("bob", "force-release other/a --token 1 --reason x --work-stopped").await;
     assert_eq!(blind.status.code(), Some(77));
     let cancel = pb::CancelRequest { request_id, work_stopped: true };

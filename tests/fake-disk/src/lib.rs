@@ -63,7 +63,7 @@ enum OpResult {
     PowerOff,
 }
 
-/// Access for processes and tests.
+/// Creating, mounting, copying and inspecting a disk.
 impl FakeDisk {
     /// Creates an empty disk. The seed decides which unsynced changes survive a crash.
     pub fn new(seed: u64) -> Self {

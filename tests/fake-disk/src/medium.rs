@@ -111,7 +111,7 @@ impl Medium {
         self.files.get_mut(&file).ok_or_else(not_found)
     }
 
-    /// Bytes of all files that have a name.
+    /// Total size of all files that have a name, in bytes.
     pub(super) fn used(&self) -> u64 {
         self.names
             .values()

@@ -39,7 +39,7 @@ enum Step {
     Send {
         room: u8,
     },
-    /// A response to a request that was sent, counted from the latest one.
+    /// A response to a request that was sent. `which` counts back from the latest request.
     Reply {
         which: u8,
         answer: NodeMessage,
@@ -123,7 +123,7 @@ struct PendingRequest {
     command: Command,
 }
 
-/// What was reported about one claim.
+/// The events that the client has reported for one claim.
 #[derive(Default)]
 struct ClaimReport {
     granted: Option<FencingToken>,

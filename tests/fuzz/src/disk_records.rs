@@ -1,7 +1,7 @@
 //! Segments from an independent writer, which follows the format in the documentation of the disk
 //! crate. Any field of a header can be wrong although its checksum is valid, or the other way
 //! round. Reading must give all record groups before the first invalid one, or report damage if
-//! something proves that more was durable.
+//! other data proves that more groups were durable.
 
 use std::collections::BTreeMap;
 
@@ -160,7 +160,7 @@ fn head() -> Vec<u8> {
     let mut head = [&b"lhsegmnt"[..], &1_u32.to_le_bytes()].concat();
     head.extend(crc32c::crc32c(&head).to_le_bytes());
     head.extend(DISK);
-    // Segment, first sequence and first group. Then the end of the previous segment, and the
+    // The fields: segment number, first sequence, first group, end of the previous segment, and
     // chained checksum.
     head.extend([1_u64, 1, 1, 0].map(u64::to_le_bytes).concat());
     head.extend(0_u32.to_le_bytes());

@@ -1,7 +1,6 @@
-//! Messages between nodes. A message is the same after conversion to the consensus library's types
-//! and back, and a membership always gets the same encoding. The chunks of a snapshot give the same
-//! result as naive concatenation, or are refused. The checksum of a sealed message detects every
-//! flipped bit.
+//! Messages between nodes. A message is the same after conversion to openraft's types and back, and
+//! a membership always gets the same encoding. The chunks of a snapshot give the same result as
+//! naive concatenation, or are refused. The checksum of a sealed message detects every flipped bit.
 
 use std::fmt::Debug;
 

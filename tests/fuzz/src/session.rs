@@ -1,6 +1,6 @@
-//! Both directions of the Session stream. A node reads a command like the same unary call. What a
-//! client has read survives an encoding round trip. An error is the same in a stream and in a gRPC
-//! status. A response keeps the number of its request.
+//! Both directions of the Session stream. A node reads a command like the same unary call. A
+//! response that a client has decoded survives an encoding round trip. An error is the same in a
+//! stream and in a gRPC status. A response keeps the number of its request.
 
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::session_request::Command as Wire;

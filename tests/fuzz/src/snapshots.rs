@@ -1,4 +1,4 @@
-//! Snapshots. A restored state breaks no invariant, gives exactly the bytes that were read, and
+//! Snapshots. A restored state breaks no invariant, encodes to exactly the input bytes, and
 //! continues to work. The document around the state, which goes to disks and peers, survives an
 //! encoding round trip.
 

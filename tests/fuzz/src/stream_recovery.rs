@@ -3,7 +3,8 @@
 //! must hold because the last process was only killed, so the markers of its last record group are
 //! on the disk.
 //!
-//! Also segment files with any bytes: opening them twice gives the same result.
+//! The target also opens segment files with arbitrary bytes. Opening them twice must give the same
+//! result.
 
 use arbitrary::Arbitrary;
 use leasehold_disk::{
@@ -139,8 +140,8 @@ impl Harness {
         }
     }
 
-    /// Appends a record group. If the disk fails, returns the payloads. Then either the whole group
-    /// is in the stream, or nothing of it.
+    /// Appends a record group. Returns its payloads only if the disk has failed. In that case, the
+    /// stream has either the whole group or none of it.
     fn append(
         &mut self,
         stream: &mut RecordStream,

@@ -52,7 +52,7 @@ counts! {
     expiries,
     /// Successful reads of the lease cluster.
     reads,
-    /// Events of watches, each counted once.
+    /// Distinct watch events.
     events,
     /// Intervals in which a client relied on a lease.
     beliefs,
@@ -132,7 +132,7 @@ impl Counts {
 }
 
 /// The identity of a write: store, resource, token and sequence. If the sequence is 0, the last
-/// number makes it unique.
+/// field makes the key unique.
 type WriteKey<'a> = (&'a str, &'a str, Token, u64, usize);
 
 #[derive(PartialEq, Eq, Hash)]

@@ -24,7 +24,7 @@ pub(crate) struct Grant<'a> {
     pub(crate) token: Token,
     pub(crate) resource: &'a str,
     pub(crate) request: Option<&'a str>,
-    /// When the claim was first requested. 0 if the history does not say.
+    /// When the claim was first requested, or 0 if that is unknown.
     pub(crate) requested_ns: u64,
     /// The line of the claim's first request, or else the first line with the token.
     pub(crate) request_line: usize,

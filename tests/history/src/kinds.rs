@@ -1,8 +1,8 @@
 //! S2, S3 and S4 for resources with shared leases, slots or lock-delays.
 //!
-//! The modules `s03`, `s04` and `s09` assume that each lease ends before the next one begins, so
-//! they skip these resources. The checks here compare each lease with the leases that overlap it.
-//! This takes O(n k) for n lines and k concurrent leases.
+//! The checks in `s03_exclusion`, `s04_beliefs` and `s09_reads` assume that each lease ends before
+//! the next one begins, so they skip these resources. The checks here compare each lease with the
+//! leases that overlap it. This takes O(n k) for n lines and k concurrent leases.
 
 use std::collections::{BTreeMap, BTreeSet};
 

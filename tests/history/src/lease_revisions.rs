@@ -8,8 +8,8 @@ use super::record::{EventKind, Record, Token};
 /// A revision, and the line that reports it.
 pub(crate) type RevisionAndLine = (u64, usize);
 
-/// The known revisions of one lease. Reads are not included, because they are checked against
-/// these.
+/// The known revisions of one lease. Reads are not included, because S9 checks them against these
+/// revisions.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct LeaseRevisions {
     /// The first and the last revision at which the lease was live.

@@ -1,15 +1,19 @@
-//! Checks histories: recorded requests of clients, with times and responses.
+//! A checker for histories. A history records the requests of clients, with their times and
+//! responses.
 //!
-//! A history is a list of [`record::Record`]s with times from one clock. A [`Recorder`] writes it,
-//! or any program that follows `tests/history/README.md`. [`check`] finds violations.
+//! A history is a list of [`record::Record`]s with times from one clock. It is written by a
+//! [`Recorder`], or by any program that follows `tests/history/README.md`. [`check`] finds
+//! violations.
 //!
 //! Each of the files `s01` to `s10` and `revision_order` checks one property, in O(n log n) for n
 //! lines. This is possible because every token and every revision is a position in a total order.
 //! Without such positions, deciding linearizability is NP-complete (Gibbons and Korach, 1997).
-//! [`search`] decides it for small histories, without revisions. It tests the fast checks.
+//! [`search`] decides linearizability for small histories, without revisions. It serves as a
+//! cross-check of these fast checks.
 //!
 //! A call with an unknown outcome may have taken effect at any time after it was sent, or never.
-//! The checks report only contradictions. So every violation is a proof, but a clean report is not.
+//! The checks report only contradictions. So there are no false positives, but a clean report does
+//! not prove correctness.
 //!
 //! Reading order: [`record`] (the format), [`parse`](HistoryError), `index` with `grants`,
 //! `lease_revisions`, `lease_times` and `watches` (shared by the checks), `s01` to `s10`, `kinds`,

@@ -2,8 +2,8 @@
 //!
 //! Each operation took effect at one moment between its invocation and its response. In the given
 //! order, the earliest possible moment of operation i is p(i) = max(p(i-1), invoked(i)). The order
-//! is possible if and only if p(i) <= answered(i) for all i. This finds all errors in a known total
-//! order, and only errors. It takes O(n log n).
+//! is possible if and only if p(i) <= answered(i) for all i. For a known total order, this test has
+//! no false positives or negatives. It takes O(n log n).
 //!
 //! Operations with the same position took effect at the same moment. A read of a position comes
 //! after the operation that produced it. Several reads of one position can have any order.
@@ -23,8 +23,8 @@ pub(crate) struct Step {
     pub(crate) line: usize,
 }
 
-/// Two operations that contradict real time. The first has an earlier position than the second, or
-/// the same. But it was invoked only after the second was answered.
+/// Two operations that contradict real time. The first one's position is not later than the second
+/// one's, but it was invoked after the second was answered.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Inversion {
     pub(crate) first: Step,

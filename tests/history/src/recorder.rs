@@ -11,10 +11,10 @@ use super::record::Record;
 
 /// Appends records to a file, as one JSON object per line.
 ///
-/// Each line is a single append, which the system does not mix with other appends. So clones,
-/// threads and other processes can write to the same file without a lock. Times come from
-/// `CLOCK_MONOTONIC`, which all processes of a machine share. [`Recorder::record`] returns when the
-/// line is in the file, so the line survives if the process is killed.
+/// Each line is written with a single append, which the OS does not interleave with other appends.
+/// So clones, threads and other processes can write to the same file without a lock. Times come
+/// from `CLOCK_MONOTONIC`, which all processes of a machine share. [`Recorder::record`] returns
+/// when the line is in the file, so the line survives if the process is killed.
 ///
 /// ```
 /// use leasehold_history::{History, Recorder};

@@ -1,5 +1,5 @@
-//! Checks that the order of revisions agrees with real time. Together with the other checks, which
-//! prove that this order is correct, this is linearizability.
+//! Checks that the order of revisions agrees with real time. The other checks verify that the
+//! responses are valid in revision order. Together, they check linearizability.
 
 use super::index::IndexedHistory;
 use super::real_time::{self, Inversion, Step};

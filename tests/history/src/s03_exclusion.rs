@@ -3,7 +3,7 @@
 //! There are three checks:
 //! - Responses with revisions: a lease is live after all earlier leases of the resource, and not
 //!   after its own end.
-//! - Responses without revisions: the same for the end of a lease, by time.
+//! - Responses without revisions: by the recorded times, a lease is not live after its end.
 //! - Events: if a watch delivered every event, grants and ends alternate.
 
 use super::index::IndexedHistory;
@@ -74,7 +74,7 @@ fn check_times(index: &IndexedHistory<'_>, violations: &mut Vec<Violation>) {
 
 /// The holder according to the events of a watch.
 enum Holder {
-    /// No grant or end so far, and the watch did not begin with the first revision.
+    /// The watch started after the first revision, and has not yet seen a lease begin or end.
     Unknown,
     Nobody {
         since: Option<usize>,

@@ -1,11 +1,12 @@
 //! S4: no resource is granted while another client may rely on its lease.
 //!
-//! The check uses recorded beliefs, and the validity that every response promises. This validity
-//! counts from before the call was sent, minus the possible difference between two clocks. Beliefs
-//! and validity must both end before the first proof that the lease has ended.
+//! The check uses the recorded beliefs (intervals in which a client relied on its lease), and the
+//! validity that every response promises. This validity starts just before the call was sent, and
+//! is shortened by a margin for clock drift. Beliefs and validity must both end before the first
+//! proof that the lease has ended.
 //!
 //! An exception is a lease that its client gave up. The cluster may grant the resource again
-//! immediately, and the client must have stopped relying on the lease before.
+//! immediately, so the client must stop relying on the lease before it gives it up.
 
 use std::collections::BTreeMap;
 
@@ -123,7 +124,7 @@ fn check_belief(
 }
 
 /// When the holder stopped relying on its lease, or when another client released it. Any client
-/// with the token can release it, and the holder cannot know it in time.
+/// with the token can release it, without the holder's knowledge.
 fn effective_end(lease_times: &BTreeMap<Token, LeaseTimes<'_>>, belief: &Belief) -> u64 {
     let given_up = lease_times.get(&belief.token).into_iter().flat_map(|times| &times.given_up);
     let by_others = given_up.filter(|(by, _)| *by != belief.client).map(|(_, at)| at.0);

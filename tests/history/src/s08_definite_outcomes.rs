@@ -39,8 +39,9 @@ struct Refusals {
 /// A request id was never granted if all its attempts were refused, or if one was answered with
 /// `WAIT_OVER`.
 ///
-/// There are two exceptions. `ENDED` does not say whether the claim was granted before. A client
-/// library that sent several messages may have cancelled a lease that one of them received.
+/// There are two exceptions. `ENDED` does not say whether the claim was granted before. If a client
+/// library sent several attempts for one line, an earlier attempt may have been granted and then
+/// cancelled.
 fn check_refused_claims(index: &IndexedHistory<'_>) -> Vec<Violation> {
     let mut by_request: HashMap<&str, Refusals> = HashMap::new();
     for line in &index.history.lines {
@@ -159,8 +160,9 @@ fn revisions_by_time(index: &IndexedHistory<'_>) -> Vec<(u64, u64)> {
 
 /// Checks that a watch without gaps has an event for every acknowledged grant and release.
 ///
-/// A grant can be older than the revision of its response, because a node may learn of it only
-/// through a renewal. But the grant is newer than every revision that was known before its request.
+/// A grant can have a smaller revision than its response, because a node may learn of the grant
+/// only through a renewal. But the grant is newer than every revision that was known before its
+/// request.
 fn missing_events(index: &IndexedHistory<'_>) -> Vec<Violation> {
     let reached = revisions_by_time(index);
     let mut seen: HashMap<(Token, bool), u64> = HashMap::new();
@@ -264,7 +266,7 @@ fn effect<'a>(
 mod tests {
     use crate::{History, Property, check};
 
-    /// A waiting claim that was granted, and a watch without an event of the grant.
+    /// A history in which a waiting claim is granted, but the watch has no event for the grant.
     const UNSEEN_GRANT: &str = concat!(
         r#"{"kind":"acquire","client":"c","request_id":"01","resource":"r","#,
         r#""wait_ms":1500,"invoked_ns":200,"answered_ns":900,"outcome":{"ok":{"token":7,"#,

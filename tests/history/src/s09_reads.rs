@@ -1,4 +1,4 @@
-//! S9: a read shows the holder at its revision. The check of the revision order proves that this
+//! S9: a read shows the holder at its revision. The module `revision_order` checks that this
 //! revision was current during the read.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -163,8 +163,8 @@ fn check_against_events(
     violations: &mut Vec<Violation>,
 ) {
     let mut events = index.watches.events_in(resource, watched_range).peekable();
-    // The current holder, if known. A watch that starts after the first revision knows it only from
-    // the first grant or end on.
+    // The current holder, if known. If the watch starts after the first revision, the holder is
+    // unknown until a lease begins or ends.
     let mut holder = (watched_range.after == 0).then_some((None, None));
     for view in views.iter().filter(|view| watched_range.has(view.revision)) {
         while let Some(EventLine { line, event }) =

@@ -28,7 +28,7 @@ fn violation(lines: &[usize], message: String) -> Violation {
     Violation::new(Property::S10Fifo, lines, message)
 }
 
-/// The time when a claim was known to wait, its later token, and the line.
+/// The time by which a claim was in the queue, the token that it got later, and the line number.
 type QueuedClaim = (u64, (Token, usize));
 
 fn check_responses(index: &IndexedHistory<'_>) -> Vec<Violation> {

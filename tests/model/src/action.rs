@@ -148,7 +148,8 @@ impl SystemState {
         let is_open = |entry: &Entry| !entry.closed && entry.requests.len() < config.batch();
         if self.may_propose() {
             actions.push(Action::Serve { message, copy: false });
-            // Only client retries duplicate an `Acquire`, because TCP does not.
+            // The network never duplicates an `Acquire`, because it travels over TCP. Only a
+            // client's retry repeats it.
             if self.budget.copies > 0 && !matches!(body, Body::Acquire { .. }) {
                 actions.push(Action::Serve { message, copy: true });
             }

@@ -12,8 +12,8 @@ use crate::state::SystemState;
 
 type Key = Box<[u8]>;
 
-/// What must be the same for states with equal keys: which properties hold, and the keys of the
-/// successors. A step that changes nothing, such as a refused proposal, does not count.
+/// The properties that hold in a state, and the keys of its successors. States with equal keys must
+/// have equal signatures. A step that changes nothing, such as a refused proposal, does not count.
 #[derive(Debug, PartialEq, Eq)]
 struct StateSignature {
     verdicts: Vec<bool>,

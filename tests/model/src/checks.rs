@@ -169,8 +169,7 @@ fn record_response(
     world.coverage.insert(what);
 }
 
-/// Resets a claim's L2 timer when its client has moved its deadline, with the first `Acquire` or
-/// with a renewal.
+/// Resets a claim's L2 timer when the first `Acquire` or a renewal sets the claim's deadline.
 fn record_refreshes(world: &mut SystemState, entry: &Entry, before: &Replica, result: &Transition) {
     for (message, outcome) in entry.requests.iter().zip(&result.applied.outcomes) {
         let request = number(message.client, message.ordinal);

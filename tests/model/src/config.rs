@@ -38,7 +38,7 @@ pub enum GrantDelivery {
     OpenCall,
 }
 
-/// The limits of the fenced store.
+/// The bounds for the fenced store in a search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoreConfig {
     /// Maximum number of writes under one lease.
@@ -65,7 +65,7 @@ pub struct Config {
     pub name: &'static str,
     /// A one-line description.
     pub description: &'static str,
-    /// The change to the protocol, if any.
+    /// The mutant (a deliberate change to the protocol), if any.
     pub mutant: Mutant,
     /// Number of clients.
     pub clients: usize,
@@ -175,8 +175,8 @@ impl Config {
         u8::try_from(longest_ms.div_ceil(slowest)).unwrap_or(u8::MAX)
     }
 
-    /// How far the leader's clock can usefully run ahead of lease time. Beyond this horizon, every
-    /// claim has ended and every request id is forgotten.
+    /// The largest modelled lead of the leader's clock over lease time. A larger lead changes
+    /// nothing, because by then every claim has ended and every request id is forgotten.
     pub(crate) fn horizon_ms(&self) -> u64 {
         self.ttl_ms + self.memory_ms.max(self.wait_ms)
     }

@@ -8,15 +8,15 @@
 //!   lease times relative to the current one.
 //! * They compare tokens only with tokens, and a new token is always the largest. So the key has
 //!   ranks of tokens.
-//! * They depend on the order of claims, not on revisions. [`crate::state_view`] lists what else of
-//!   a snapshot is left out, and why.
+//! * They depend on the order of claims, not on revisions. [`crate::state_view`] lists which other
+//!   parts of a snapshot are left out, and why.
 //! * They treat the messages in flight as a set.
 //! * They treat clients with equal clock rates alike. So the key is the smallest one of all
 //!   permutations of these clients.
 //!
 //! Three more things are left out:
 //!
-//! * how much further the leader's clock is ahead after every claim has ended and every id is
+//! * the lead of the leader's clock beyond the time at which all claims have ended and all ids are
 //!   forgotten;
 //! * the memory of a deposed leader, because the protocol never reads it;
 //! * ghost records that follow from the state. For example, the issued tokens are all tokens below

@@ -57,8 +57,8 @@ impl SystemState {
         self.leader.as_ref().map_or(0, |leader| leader.timestamp_ms(config))
     }
 
-    /// Whether the leader must write a pulse: a claim is due, or a whole tick has passed since the
-    /// last timestamp.
+    /// Whether the leader must write a pulse (an entry with only a timestamp): a claim's deadline
+    /// has passed, or a whole tick has passed since the last timestamp.
     pub(crate) fn is_pulse_due(&self, config: &Config) -> bool {
         let lead = self.timestamp_lead_ms(config);
         let view = self.lease.view();

@@ -6,7 +6,7 @@
 //! fenced store. Production code makes all decisions: [`leasehold_core::LeaseState::apply`],
 //! [`leasehold_fence::Mark`] and [`leasehold_client::internal::proven_until`]. Only the glue
 //! between them is modelled. Time moves in ticks of one second. Between two ticks, events happen in
-//! any order.
+//! any order. A *pulse* is a log entry with a timestamp and no commands.
 //!
 //! Reading order: `config` (the bounds), `state`, `action` and `step` (the transitions), `leader`,
 //! `client`, `store` and `tick` (what each component does in a step), `properties` (what must
@@ -20,9 +20,9 @@
 //! A state's key has no absolute numbers. Lease times are relative to the current lease time,
 //! tokens are ranks, and the age of a message is dropped when nothing depends on it. States with
 //! equal keys behave alike: their steps lead to states with equal keys again. A test compares the
-//! successors of such states. So the search terminates without a time limit. An event that it has
-//! not seen cannot happen within the limits of the configuration: the numbers of claims, elections,
-//! crashes and copies.
+//! successors of such states. So the search terminates without a time limit. If the search has not
+//! seen an event, the event cannot happen within the configured numbers of claims, elections,
+//! crashes and duplicates.
 //!
 //! Stateright searches breadth first, in blocks of 1500 states, so a counter-example is short, but
 //! not always the shortest. It remembers a 64-bit hash of each key. With ten million states, the
@@ -35,9 +35,8 @@
 //! key.
 //!
 //! Not covered: messages between nodes, bytes on disks, restored backups, and several resources.
-//! The model of the lease protocol has no nodes, but a log that can lose its last entry in a leader
-//! change. The model of the members has no leases. The simulator and the tests with real processes
-//! cover the rest.
+//! The lease model has no nodes, only a log that can lose its last entry in a leader change. The
+//! membership model has no leases. The simulator and the tests with real processes cover the rest.
 
 mod action;
 #[cfg(test)]

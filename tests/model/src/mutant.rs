@@ -15,7 +15,7 @@ pub enum Mutant {
     /// The request ids of ended claims are remembered for a shorter time than a message can be in
     /// flight.
     MemoryTooShort,
-    /// A cancel of an unknown id is answered, but not remembered.
+    /// A cancel of an unknown request id succeeds, but the id is not remembered as ended.
     CancelOfUnknownForgotten,
     /// A release ends the resource's current lease, even if the token does not match.
     ReleaseByResource,
@@ -35,13 +35,14 @@ pub enum Mutant {
     StaleClockAnchor,
     /// A new leader resets every claim to a full ttl.
     NewLeaderRestartsTtls,
-    /// The leader writes a pulse only when a claim is due.
+    /// The leader writes a pulse only when a claim's deadline has passed.
     OnlyDuePulses,
     /// A new leader anchors its clock at its election, not at its first applied entry.
     AnchorAtElection,
-    /// A leader that was frozen counts the whole pause.
+    /// A leader that was frozen adds the whole pause to lease time, without a cap.
     NoStepCap,
-    /// After a long freeze, a leader catches up on the time above the cap, even in its next term.
+    /// After a long freeze, a leader adds the time above the cap to lease time later, even in its
+    /// next term.
     CapCaughtUpLater,
     /// A batch gets its timestamp when it is opened, not when it is closed.
     StampWhenOpened,
@@ -57,11 +58,11 @@ pub enum Mutant {
     NodeCancelsBrokenCall,
     /// A client measures its lease's validity from the arrival of the response.
     TtlFromReceipt,
-    /// A client counts a full ttl from the arrival of a push.
+    /// A client counts a full ttl from the arrival of a pushed grant event.
     TtlFromPush,
     /// A client measures validity from its latest attempt, even if an earlier one was answered.
     TtlFromLatestAttempt,
-    /// A client leaves no margin for clocks with different rates.
+    /// A client leaves no margin for clock drift.
     NoDriftMargin,
     /// A client takes a refusal as definite while other attempts are unanswered.
     RefusalTrustedEarly,
@@ -113,9 +114,9 @@ pub enum Mutant {
     OneSlotTooMany,
     /// A reader joins other readers although a writer waits.
     ReadersOvertake,
-    /// The release of a lost lease says that the work has stopped.
+    /// Every release skips the lock-delay, even if the holder's work may not have stopped.
     LossSkipsLockDelay,
-    /// A lock-delay applies although the work has stopped.
+    /// The lock-delay applies even if the holder reports that its work has stopped.
     EveryEndHasLockDelay,
     /// Each reader has a token of its own.
     TokenForEachReader,
@@ -131,7 +132,7 @@ impl Mutant {
         matches!(self, Self::StaleClockAnchor | Self::CapCaughtUpLater)
     }
 
-    /// Whether a leader drops the part of a pause that is above the limit.
+    /// Whether a leader discards the part of a freeze that exceeds `cap_ms`.
     pub(crate) fn drops_above_cap(self) -> bool {
         !matches!(self, Self::NoStepCap | Self::CapCaughtUpLater)
     }

@@ -1,4 +1,4 @@
-//! The properties, one short function each, with the names that all tests use.
+//! The properties, one short function each, named as in the other test suites (S1, I1 and so on).
 //!
 //! Some properties are checked in a state. The others are checked during a step, which records a
 //! violation.
@@ -98,7 +98,7 @@ fn f1(_: &ProtocolModel, world: &KeyedState) -> bool {
     has_no_violation(world, &[Violation::MarkDecreased])
 }
 
-/// Also checks that a claim is not granted after its own deadline.
+/// The core's invariant I1 holds, and no claim is granted after its own deadline.
 fn i1(_: &ProtocolModel, world: &KeyedState) -> bool {
     has_no_violation(world, &[Violation::CoreI1, Violation::ExpiredClaimGranted])
 }
@@ -124,9 +124,9 @@ fn l1(model: &ProtocolModel, world: &KeyedState) -> bool {
     !model.config.checks_liveness || eventually_quiesces(&model.config, world)
 }
 
-/// A claim lives for at most its ttl, one tick until a pulse, and one more for each leader change.
-/// The count starts at its client's last request that moved the deadline, and includes only ticks
-/// with a leader.
+/// A claim lives for at most its ttl, plus one tick until the next pulse, plus one tick for each
+/// leader change. The count starts at its client's last request that moved the deadline, and
+/// includes only ticks with a leader.
 fn l2(model: &ProtocolModel, world: &KeyedState) -> bool {
     let ttl = model.config.ttl_ms.div_ceil(TICK_MS);
     !model.config.checks_expiry_bound

@@ -12,7 +12,7 @@ use crate::lease::Replica;
 /// Maximum number of claims per client.
 pub(crate) const CLAIMS_MAX: u8 = 4;
 
-/// The number of a client's claim. It stands for the random request id.
+/// The request number of a client's claim. The model uses it in place of a random request id.
 pub(crate) fn number(client: usize, ordinal: u8) -> u8 {
     client as u8 * CLAIMS_MAX + ordinal
 }
@@ -121,7 +121,7 @@ pub(crate) enum ClientIntent {
 pub(crate) struct Message {
     pub(crate) client: usize,
     pub(crate) ordinal: u8,
-    /// Ticks since the attempt was sent. A reply has the age of its attempt.
+    /// Ticks since the attempt was sent. A reply inherits the age of the attempt that it answers.
     pub(crate) age: u8,
     pub(crate) body: Body,
 }

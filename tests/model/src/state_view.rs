@@ -5,8 +5,8 @@
 //!
 //! * settings, resource, holder, caller, connection and ttls, because they are constant in a run;
 //! * revisions, because only their order matters, and the claims are stored in that order;
-//! * when a wait began, because all waits are equally long and the snapshot has their end;
-//! * when a lease was granted, because this is only reported to people;
+//! * when a wait began, because all waits are equally long and the snapshot has their deadlines;
+//! * when a lease was granted, because this is only informational;
 //! * whether a remembered id had a claim, because this matters only when there are too many ids;
 //! * the grace period, which is always zero because no backup is restored here;
 //! * whether expired claims were left to a later entry. This never happens here, because there are

@@ -100,8 +100,8 @@ impl SystemState {
         self.ghost.accepted = self.ghost.accepted.max(write.token);
         self.coverage.insert(CoveragePoint::Written);
         self.acknowledge(write);
-        // All writes in flight are now based on an old value. This includes copies of this write,
-        // which would count twice.
+        // All writes in flight are now based on an old value. This includes duplicates of this
+        // write, which would apply the same increment again.
         for other in self.clients.iter_mut().flat_map(|client| &mut client.writes) {
             other.fresh = false;
         }

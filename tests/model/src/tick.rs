@@ -21,8 +21,8 @@ impl Message {
 }
 
 impl SystemState {
-    /// Whether a tick may pass. A running leader must close its batch first, but a frozen leader
-    /// leaves it open. If L2 is checked, pulses that are due must be written first.
+    /// Whether a tick may pass. A leader must close its batch first, unless it is frozen. If L2 is
+    /// checked, pulses that are due must be written first.
     pub(crate) fn may_tick(&self, config: &Config, awake: bool) -> bool {
         let has_open_batch = self.entry.as_ref().is_some_and(|entry| !entry.closed);
         let waits_for_pulse =

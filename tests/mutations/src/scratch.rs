@@ -33,8 +33,8 @@ impl AppliedMutation {
 
 impl ScratchWorkspace {
     /// Copies the sources from `source` to a directory below `directory`. Files that are already
-    /// equal are not written, so that cargo does not build them again. Bugs that a killed run has
-    /// left are removed.
+    /// equal are not written, so that cargo does not build them again. This also removes any bug
+    /// that a killed run has left behind.
     pub fn new(source: &Path, directory: &Path) -> io::Result<Self> {
         let scratch = Self {
             source: source.to_owned(),

@@ -7,6 +7,6 @@ pub mod simulation;
 use cap::Cap;
 use mimalloc::MiMalloc;
 
-/// Counts the memory in use.
+/// An allocator that tracks the memory in use.
 #[global_allocator]
 static HEAP: Cap<MiMalloc> = Cap::new(MiMalloc, usize::MAX);

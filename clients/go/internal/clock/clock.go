@@ -28,7 +28,7 @@ func Now() Reading {
 // Suspend moves the boot clock forward, as if the machine had slept. It is for tests.
 func Suspend(duration time.Duration) { suspended.Add(int64(duration)) }
 
-// Since returns the elapsed time by the faster clock, plus the suspended time.
+// Since returns the larger of the elapsed times of MONOTONIC and MONOTONIC_RAW, plus the suspended time.
 func (r Reading) Since(earlier Reading) time.Duration {
 	monotonic := max(r.monotonic-earlier.monotonic, 0)
 	asleep := max(r.boot-earlier.boot-monotonic, 0)

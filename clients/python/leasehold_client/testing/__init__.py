@@ -81,7 +81,7 @@ class Cluster:
         """Ends the leases and lock-delays of a resource by force, and returns the lease of a rival client.
 
         The store has already seen the rival's token. The old holder may not notice the loss yet, as after a pause.
-        Claims that wait before the rival are granted and ended in turn. For a semaphore, the rival takes slot 0.
+        Each claim ahead of the rival in the queue is granted and then ended. For a semaphore, the rival takes slot 0.
         The rival keeps its lease until you release it or the test ends, even during `cut_off`.
         """
         name = f"rival-{len(self._rivals) + 1}"
@@ -111,8 +111,8 @@ class Cluster:
     def _end_others(self, resource: str, rival: str) -> None:
         for token in {claim["token"] for claim in self._claims(resource) if claim["holder"] != rival}:
             force = ["force-release", f"--token={token}", "--reason=take_over in a test"]
-            # The first form is refused while readers share their token with a lock-delay. Both fail if the lease has
-            # ended meanwhile.
+            # `--work-stopped` is refused while shared leases and a lock-delay have the same token. Both commands fail
+            # if the lease has ended meanwhile.
             if self._run(*force, "--work-stopped", "--", resource).returncode:
                 self._run(*force, "--", resource)
 

@@ -11,7 +11,7 @@ from asyncio import StreamReader, StreamWriter
 from contextlib import closing, suppress
 from subprocess import PIPE, Popen
 
-# `dev` exits with its command, and `cat` exits with this process, even after SIGKILL.
+# `leasehold dev` exits when this command does. `cat` exits when this process does, even after SIGKILL.
 _COMMAND = ["sh", "-c", 'echo "$LEASEHOLD_ENDPOINTS $LEASEHOLD_STORE"; exec cat']
 
 

@@ -8,7 +8,8 @@ use leasehold_client::ClientConfig;
 use leasehold_net::Channel;
 use serde::Serialize;
 
-/// A clock is read this many times, unless that takes longer than [`SAMPLING_TIME`].
+/// How many times a server's clock is read for one sample, unless that takes longer than
+/// [`SAMPLING_TIME`].
 const READS: usize = 10;
 const SAMPLING_TIME: Duration = Duration::from_millis(100);
 /// The sliding window for measuring a clock rate. It is short, so that changes show up quickly.
@@ -26,7 +27,8 @@ pub struct Estimate {
 /// One reading of a server's clocks.
 #[derive(Clone, Copy, Debug)]
 struct Sample {
-    /// The local `CLOCK_MONOTONIC_RAW` at the midpoint of the round trip, and the server's reading.
+    /// The local `CLOCK_MONOTONIC_RAW` at the midpoint of the round trip. `remote` is the server's
+    /// clock reading.
     own: Duration,
     remote: Duration,
     round_trip: Duration,
@@ -84,9 +86,9 @@ impl ClockSamples {
     }
 }
 
-/// The clocks that provably differ from another one by more than `limit`. Of the two that differ
-/// most, the one farther from the median is the outlier. Each result has both names, and their
-/// difference. `clocks` must not be empty.
+/// Finds the clocks that differ from another clock by more than `limit` plus the measurement error.
+/// Of the two clocks that differ most, the one farther from the median is the outlier. Each result
+/// is (outlier, other clock, difference). `clocks` must not be empty.
 pub(super) fn outliers(
     mut clocks: Vec<(&str, Estimate)>,
     limit: f64,

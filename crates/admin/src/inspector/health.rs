@@ -16,7 +16,7 @@ use crate::node::NodeReport;
 /// The minimum time between two readings of a clock.
 const CLOCK_INTERVAL_MIN: Duration = Duration::from_millis(250);
 
-/// The condition of a cluster and its stores.
+/// The health of a cluster and its stores.
 #[derive(Clone, Debug, Serialize)]
 pub struct Health {
     /// "healthy", "degraded" or "down". It follows from the [`Severity`] of the first finding.
@@ -25,13 +25,13 @@ pub struct Health {
     pub cluster_id: String,
     /// This client's authenticated name. Empty if no server responds.
     pub principal: String,
-    /// `None` unless the cluster commits.
+    /// The leader's node id. `None` if the cluster cannot commit.
     pub leader_id: Option<u64>,
     /// How many more voter failures the cluster tolerates in the worst case.
     pub spare_voters: u32,
     /// The number of claims in the cluster.
     pub claims: u64,
-    /// The nodes by name, then the stores.
+    /// The nodes, sorted by name, and then the stores.
     pub servers: Vec<ServerHealth>,
     /// What is wrong, in the order in which an operator should act.
     pub findings: Vec<Finding>,
@@ -121,7 +121,8 @@ impl Inspector {
         }
         let Health { leader_id, denial, findings, .. } = health;
         let has_store = servers.iter().any(|it| it.is_store && it.error.is_none());
-        // If a cluster id mismatch fails the request, the client library reports it.
+        // Omit a cluster id mismatch, because the client library reports it if it matters to the
+        // request.
         let first = findings.into_iter().next().filter(|it| it.reason != "OTHER_CLUSTER");
         first.filter(|_| leader_id.is_none() && !has_store && denial.is_none())
     }

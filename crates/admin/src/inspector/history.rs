@@ -20,13 +20,13 @@ use crate::handle::format_duration;
 use crate::node::straggler_wait;
 use crate::unreachable::timeout_error;
 
-/// A history with the longest names and notes has about 5 MB.
+/// A history response with names and notes of maximum length is about 5 MB.
 const MESSAGE_BYTES_MAX: usize = 16 << 20;
 /// Nodes whose reported times differ by more than this have clock skew.
 const CLOCK_SKEW_MAX_MS: u64 = 5_000;
 /// The maximum delay between a leader's first grant and the recording of its term.
 const TERM_DETECTION_MS: u64 = 50;
-/// The time in which the nodes usually notice that they have no leader.
+/// How long the nodes usually take to notice that they have no leader.
 const OUTAGE_DETECTION_MS: u64 = 2_000;
 /// A node counts as lagging if its last log entry is this much older than another node's.
 const LAG_THRESHOLD_MS: u64 = 2_000;
@@ -42,7 +42,7 @@ pub struct History {
     pub source: String,
     pub now_ms: u64,
     pub since_ms: u64,
-    /// Whether a node knows a leader now. Otherwise the live claims may be out of date.
+    /// Whether any node currently knows a leader. If false, the live claims may be out of date.
     pub has_leader: bool,
     pub gaps: Vec<pb::Gap>,
     /// The leaders, oldest first. A leaderless period has an empty name. Periods that no node
@@ -131,7 +131,7 @@ impl Inspector {
 
         let now_ms =
             nodes.iter().find(|(it, _)| std::ptr::eq(*it, source)).map_or(0, |(_, it)| it.now_ms);
-        // The clocks of the servers can differ.
+        // Convert times to the source node's clock, because the servers' clocks can differ.
         let shifted =
             |of: &HistoryResponse, time_ms: u64| (time_ms + now_ms).saturating_sub(of.now_ms);
         let spans = nodes.iter().map(|(_, node)| {
@@ -293,7 +293,8 @@ fn describe_disruption(
     leaders: &[pb::LeaderSpan],
     slow: &[pb::SlowSpan],
 ) -> Option<String> {
-    // The last renewal may have been committed after the holder had given up.
+    // Start one ttl before the last renewal, because that renewal may have been committed after the
+    // holder had given up.
     let last = (claim.renewed_ms.saturating_sub(claim.ttl_ms).max(claim.since_ms), claim.end_ms);
     let part_ms = |span: &pb::LeaderSpan| overlap_ms((span.from_ms, span.to_ms), last);
     // A later outage is not the cause, because the holder had already missed its renewal.
@@ -321,7 +322,8 @@ fn explain_claim(
     let (state, ttl) = (claim.state(), format_duration(Duration::from_millis(claim.ttl_ms)));
     let (was_renewed, unrenewed_ms) =
         (claim.renewed_ms > claim.since_ms, claim.end_ms.saturating_sub(claim.renewed_ms));
-    // A holder that never renews can release at any time.
+    // A lease that was never renewed does not count as late, because its holder may release it at
+    // any time.
     let silence_ms = claim.late_renewal_ms.max(if was_renewed { unrenewed_ms } else { 0 });
     let lost = format!("The holder may have lost the lease (ttl {ttl}), because");
     let mut acts =
@@ -338,7 +340,8 @@ fn explain_claim(
             let healthy = "was working, so the holder was paused, dead or disconnected";
             format!("{silence} (ttl {ttl}). The cluster {}.", trouble.as_deref().unwrap_or(healthy))
         }
-        // The history must cover the period. Otherwise a crash would flag every earlier lease.
+        // The leader history must cover the end of the lease. Otherwise, after a crash, every
+        // earlier lease would be reported as possibly lost.
         (ClaimState::Released, Some(trouble))
             if leaders.iter().any(|it| (it.from_ms + 1..=it.to_ms).contains(&claim.end_ms)) =>
         {

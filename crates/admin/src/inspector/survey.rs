@@ -85,8 +85,8 @@ impl Server {
             || node.leader.is_some() && matches!(self.commit, Some(Err(_)))
     }
 
-    /// The fsync latency: the p99 or the latest writes, whichever is larger, because the p99 reacts
-    /// slowly.
+    /// The fsync latency: the larger of the p99 and the latency of the latest writes, because the
+    /// p99 reacts slowly.
     pub(super) fn sync_us(&self) -> u64 {
         self.answer.sync_p99_us.max(self.node.as_ref().map_or(0, |node| node.sync_us))
     }
@@ -108,7 +108,7 @@ pub(super) fn newest_report(servers: &[Server]) -> Option<&NodeReport> {
     servers.iter().filter_map(Server::member).max_by_key(|node| node.applied_index)
 }
 
-/// The fault if the nodes belong to several clusters, or not to the `pinned` one.
+/// Returns a fault if the nodes belong to several clusters, or to a cluster other than `pinned`.
 pub(super) fn cluster_conflict(servers: &[Server], pinned: &str) -> Option<Fault> {
     let clusters = servers.iter().filter_map(|it| Some((&it.address, &*it.member()?.cluster_id)));
     find_conflict(Some(pinned).filter(|id| !id.is_empty()), clusters)
@@ -235,8 +235,8 @@ impl Inspector {
         let pings = join_all(others.map(|to| self.ping(server, channel.clone(), to.node_id)));
         let mut node = NodeConnection { report: report.clone(), channel: channel.clone() };
         let commit = async {
-            // Fail fast if the node reaches no majority. Otherwise the commit waits for a possible
-            // election.
+            // Fail fast if the node has no leader and cannot reach a majority. Otherwise let the
+            // commit wait, because an election may be in progress.
             if report.leader.is_none() && report.round_trips_us.len() < report.voters().count() / 2
             {
                 return Err(Error::NoAnswer("it has no known leader".into()));

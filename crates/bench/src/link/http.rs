@@ -28,7 +28,7 @@ pub(crate) struct Http {
     timeout: Duration,
 }
 
-/// The fields of all responses that the benchmark reads.
+/// The JSON fields that the benchmark reads, for all response types.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct ResponseBody {

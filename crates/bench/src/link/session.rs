@@ -168,7 +168,7 @@ async fn read(
         while let Ok(Some(response)) = incoming.message().await {
             shared.upgrade()?.state.lock().receive(response);
         }
-        // This fails all requests in flight.
+        // Resetting the state makes all in-flight requests fail.
         *shared.upgrade()?.state.lock() = State::default();
         let stream = loop {
             match dial_leader(&target).await {

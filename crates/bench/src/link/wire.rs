@@ -50,7 +50,7 @@ impl From<RenewResponse> for RenewSummary {
     }
 }
 
-/// `None` if the renewal was refused, or if the claim still waits.
+/// The renewed lease. `None` if the renewal was refused, or if the claim is still waiting.
 pub(super) fn renewed_lease(item: RenewResult) -> Option<Lease> {
     match item.result? {
         Item::Claim(Claim { standing: Some(Standing::Lease(lease)) }) => Some(*lease),

@@ -3,9 +3,9 @@
 //! The `grant` row shows the time from just before SIGKILL until a client has a new lease. Other
 //! leases are held during the whole run, and the `lease` row shows how many of them are `lost`.
 //!
-//! Over `session`, the client is the client library, which finds the new leader by itself. Over
-//! `unary`, the client calls one node after the other with the same request id, a few milliseconds
-//! apart.
+//! With `--over session`, the benchmark uses the client library, which finds the new leader by
+//! itself. With `--over unary`, the client calls one node after the other with the same request id,
+//! a few milliseconds apart.
 
 use std::sync::Arc;
 use std::time::Duration;

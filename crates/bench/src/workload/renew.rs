@@ -2,8 +2,8 @@
 //! message.
 //!
 //! The `renew` row counts each *lease* once, with the latency of the message that renewed it. A
-//! lease whose renewal was refused is counted as `NOT_HOLDER`. Acquiring the leases before and
-//! releasing them afterwards is not measured.
+//! lease whose renewal was refused is counted as `NOT_HOLDER`. The initial acquires and the final
+//! releases are not measured.
 
 use std::pin::pin;
 use std::sync::Arc;

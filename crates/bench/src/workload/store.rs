@@ -1,10 +1,10 @@
 //! `store`: each client sends fenced writes to resources that only it uses. Each write is durable
 //! before its response.
 //!
-//! Over `library` and `session`, the client library pipelines the writes on WriteStreams. Over
-//! `unary`, each is a call, as from a program without the library. The tokens are real, because
-//! each resource is acquired and released once before. The `write` row shows the latency of the
-//! writes.
+//! With `--over library` or `session`, the client library pipelines the writes on WriteStreams.
+//! With `--over unary`, each write is a separate call, as from a program without the library. The
+//! tokens are real, because each resource is acquired and released once before the run. The `write`
+//! row shows the latency of the writes.
 
 use std::sync::Arc;
 use std::time::Duration;

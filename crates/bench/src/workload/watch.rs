@@ -26,10 +26,10 @@ use crate::time::Clock;
 /// The grants whose acquire was sent within the window.
 #[derive(Default)]
 struct Grants {
-    /// When each acquire was sent, by the number of its claim.
+    /// When each acquire was sent, keyed by claim number.
     sent: Mutex<HashMap<u64, Duration>>,
     granted: AtomicU64,
-    /// The number of reports by all watches together.
+    /// The total number of grant events that the watches have received.
     reported: watch::Sender<u64>,
 }
 

@@ -14,7 +14,7 @@ use tokio::sync::{Notify, oneshot};
 struct InMemoryLock {
     line: Arc<Mutex<LockState>>,
     renewed: Arc<Notify>,
-    /// Each acquire waits for a renewal.
+    /// If true, each acquire waits until a renewal arrives.
     is_slow: bool,
 }
 

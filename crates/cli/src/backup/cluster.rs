@@ -21,7 +21,7 @@ const FORMAT: u64 = 1;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ClusterBackup {
     pub(crate) cluster_id: String,
-    /// Every token that was issued before the backup is smaller.
+    /// The cluster's next token. It is larger than every token issued before the backup.
     pub(crate) next_token: u64,
     pub(crate) settings: BTreeMap<String, String>,
     /// The number of claims, held and waiting.

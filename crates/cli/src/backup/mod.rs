@@ -1,7 +1,7 @@
 //! Backup input and output, and the file format of a cluster backup.
 //!
-//! A thread does the reads or writes, because a pipe can block forever. The runtime meanwhile
-//! serves the connection, the signals and the time limit.
+//! A thread does the reads or writes, because a pipe can block forever. Meanwhile the async runtime
+//! keeps handling the connection, signals and timeouts.
 
 mod cluster;
 mod input;

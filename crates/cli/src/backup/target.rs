@@ -1,4 +1,4 @@
-//! Writes a backup to a file, to stdout, or into a directory with the last few backups.
+//! Writes a backup to a file, to stdout, or into a directory that keeps the last few backups.
 
 use std::fs::{self, File};
 use std::io::{self, IsTerminal, Read, Write};
@@ -17,7 +17,8 @@ use crate::exit::{Exit, Failure};
 use crate::output::{Format, Show, format_duration, say};
 use crate::signals;
 
-/// How much of an existing file is read to recognise a backup. The backup of a cluster is smaller.
+/// How much of an existing file is read to recognise a backup. A whole cluster backup fits within
+/// this size.
 const START_BYTES: u64 = 1 << 20;
 const KEEP_DEFAULT: usize = 7;
 
@@ -108,8 +109,9 @@ impl TargetArgs {
         Ok(summary)
     }
 
-    /// Deletes only files whose names differ from `new` in their digits. `new` itself always stays,
-    /// because the clock may have been set back.
+    /// Deletes the oldest backups beyond `--keep`. Considers only files whose names equal `new`
+    /// apart from the digits. `new` itself is never deleted, because the clock may have been set
+    /// back.
     fn delete_old(&self, kind: &BackupKind, new: &Path) -> io::Result<()> {
         let shape = |path: &Path| path.to_string_lossy().replace(|c: char| c.is_ascii_digit(), "0");
         let mut old = Vec::new();

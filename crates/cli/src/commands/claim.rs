@@ -21,7 +21,7 @@ const CANCEL_TIMEOUT: Duration = Duration::from_millis(300);
 /// The longest wait that the cluster allows. A longer wait is split into several claims, and each
 /// of them starts at the end of the queue.
 const SINGLE_WAIT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
-/// How long to wait before the terminal shows who holds the resource.
+/// How long to wait for a grant before printing the current holder on the terminal.
 const NOTICE_AFTER: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, clap::Args)]
@@ -125,8 +125,8 @@ impl ClaimArgs {
         kind: LeaseKind,
     ) -> Result<(), Failure> {
         let (name, ids) = (&self.name, Vec::from_iter(enclosing.iter().map(|it| it.request)));
-        // A renewal shows which leases are still held, and needs no permission. Without a response,
-        // the claim waits and reports the outage itself.
+        // A renewal shows which leases are still held, and needs no permission. If the renewal
+        // fails, continue, because the claim will report the outage.
         if let Ok(renewed) = client.renew(&[], &ids).await {
             let mut renewed = renewed.iter();
             enclosing.retain(|_| renewed.next().is_some_and(Result::is_ok));

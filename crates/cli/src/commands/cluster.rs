@@ -57,9 +57,9 @@ enum ClusterCommand {
     /// directories
     ///
     /// Also binds the empty stores in --store to the new cluster, and waits up to --timeout for
-    /// them. A rerun binds them only if the cluster has not issued a token or had a grace period.
-    /// If a store has seen a token, an earlier cluster has granted leases. A new cluster then needs
-    /// --grace-period.
+    /// them. If the cluster already exists, binds them only if it has never issued a token and
+    /// never had a grace period. If a store has seen a token, an earlier cluster has granted
+    /// leases. A new cluster then needs --grace-period.
     Init {
         #[command(flatten)]
         nodes: InitialNodes,
@@ -310,7 +310,7 @@ async fn back_up(common: &Common, target: &TargetArgs, local: bool) -> Result<Ex
     target.save(common, &ClusterBackup::KIND, write, record).await
 }
 
-/// Prints `done` if the command has changed nothing.
+/// Prints the message `done` if the command has changed nothing.
 fn report_if_unchanged(changed: bool, done: &str) {
     if !changed {
         say(&format!("leasehold: {done}, so nothing was changed"));
@@ -349,8 +349,8 @@ impl<'a> NewStore<'a> {
             .then(|| format!("the store {address} has seen the token {token}"))
     }
 
-    /// Binds the store if that is safe. Skipping it is not an error, because Compose and Helm rerun
-    /// `init`.
+    /// Binds the store if that is safe. Skipping it is not an error, because Docker Compose and
+    /// Helm rerun `init`.
     async fn bind(
         &self,
         common: &Common,

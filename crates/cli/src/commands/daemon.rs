@@ -100,12 +100,12 @@ pub(crate) fn refuse_client_options(matches: &ArgMatches) -> Result<(), Failure>
 }
 
 /// Runs `serve` on `threads` threads, and passes it a future that completes when the daemon must
-/// shut down: at one of the signals [`signals::catch_shutdown`], or with `with_stdin` at EOF on
-/// stdin. A second signal ends the process immediately. `drain` is how long `serve` waits for
+/// shut down: on a signal from [`signals::catch_shutdown`], or at EOF on stdin if `with_stdin` is
+/// set. A second signal ends the process immediately. `drain` is how long `serve` waits for
 /// in-flight calls.
 ///
-/// `serve` first polls this future when its data is open and its ports listen. So the future also
-/// notifies systemd of readiness.
+/// `serve` first polls this future after it has opened its data directory and its ports. So the
+/// first poll also sends the readiness notification to systemd.
 pub(crate) fn run<S, F>(
     threads: usize,
     drain: Duration,

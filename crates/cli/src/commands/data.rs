@@ -56,7 +56,8 @@ pub(crate) struct DataArgs {
 }
 
 impl DataArgs {
-    /// A restore calls only the cluster, because its store does not run yet.
+    /// Whether this is `data restore`, which calls only the cluster, because its store is not
+    /// running yet.
     pub(crate) fn is_restore(&self) -> bool {
         matches!(self.verb, DataCommand::Restore { .. })
     }
@@ -112,14 +113,14 @@ Examples:
     /// Bind a new store, or one whose cluster is lost, to the cluster in --endpoints
     ///
     /// If a store has lost its data, mount its volume or restore a backup instead. An empty store
-    /// refuses all tokens that were issued before now: holders must acquire again, and groups of
-    /// shared leases must end. A store of a lost cluster refuses all tokens of that cluster. JSON:
-    /// cluster_id, floor
+    /// refuses all tokens that were issued before now: holders must acquire again. Shared leases
+    /// get a new token only after all shared leases of their resource have ended. A store of a lost
+    /// cluster refuses all tokens of that cluster. JSON: cluster_id, floor
     Adopt {
         /// The id of the cluster, as `status`, `cluster init` and `cluster restore` print it
         cluster: String,
     },
-    /// Delete the high-water marks of finished resources, so that the store does not grow without
+    /// Delete the high-water marks of unused resources, so that the store does not grow without
     /// limit
     ///
     /// The token of the oldest live lease under the prefix becomes the prefix's floor. The store
@@ -561,8 +562,9 @@ fn token_for(resource: &str, given: Option<u64>) -> Result<FencingToken, Failure
     }
 }
 
-/// Checks the token of a read, which also raises the high-water mark. A slot's token is rejected
-/// for the whole resource, because it would fence out the holders of older slots.
+/// Checks the token of a read, which also raises the high-water mark. Rejects a slot's token if it
+/// is used with the name of the whole resource, because it would fence out slot holders with
+/// smaller tokens.
 fn token_for_read(resource: &str, given: u64) -> Result<FencingToken, Failure> {
     match OuterLease::from_environment().filter(|lease| lease.token == given) {
         Some(lease) if lease.resource == resource && lease.fenced_as != resource => {

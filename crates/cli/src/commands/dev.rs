@@ -36,7 +36,8 @@ Ctrl-C stops the cluster.";
 /// Without CMD, prints commands to try and runs until Ctrl-C. LEASEHOLD_UI is the URL of the
 /// cluster's web UI.
 ///
-/// Tokens have 16 digits, as in production. A new cluster begins above the tokens of earlier runs.
+/// Tokens have 16 digits, as in production. A new cluster's tokens are larger than those of earlier
+/// runs.
 ///
 /// LEASEHOLD_DATA_DIR is the directory with configs, logs and data. The file "pids" in it has a
 /// line "node-1 PID" for each process, so that scripts can kill one. `dev` reports a process that

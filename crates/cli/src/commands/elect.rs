@@ -26,10 +26,10 @@ const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(60);
 /// status. If the lease is lost, `elect` stops CMD and exits with 76.
 ///
 /// With --again, `elect` campaigns again after losing the lease, and runs CMD again when it leads.
-/// It first backs off for 1s, doubling after each loss within a minute, up to 30s. --wait limits
-/// only the first campaign. `elect` still exits when CMD ends by itself, and after INT, QUIT or
-/// TERM to `elect`. While it does not lead, it ignores USR1 and USR2. It also ignores HUP, unless
-/// it runs in the foreground of a terminal.
+/// Before that, it backs off for 1s. The backoff doubles, up to 30s, each time it loses the lease
+/// within a minute. --wait limits only the first campaign. `elect` still exits when CMD ends by
+/// itself, and after INT, QUIT or TERM to `elect`. While it does not lead, it ignores USR1 and
+/// USR2. It also ignores HUP, unless it runs in the foreground of a terminal.
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("wait", |wait| wait.default_value("forever")), after_long_help = "\
 Examples:

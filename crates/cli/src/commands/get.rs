@@ -25,10 +25,10 @@ use crate::output::{Format, Show, format_duration, ms, say};
 /// Another line lists the slots without an owner. NAME#3 shows slot 3 alone.
 ///
 /// JSON: resource, held, holders, queue_length, in_lock_delay, lock_delay_ends_in_ms, held_for_ms,
-/// and of the oldest lease token, holder, principal, ttl_ms, ends_in_ms, kind, slot, slots and
-/// note; null for none. The lists other_leases, lock_delays and queue have at most 100 claims each.
-/// Claims in the queue also have waited_for_ms. slot_map has slots, holders (the slots of each),
-/// unowned, and complete_below (the map is truncated after 4,096 leases).
+/// and these fields of the oldest lease: token, holder, principal, ttl_ms, ends_in_ms, kind, slot,
+/// slots and note; null for none. The lists other_leases, lock_delays and queue have at most 100
+/// claims each. Claims in the queue also have waited_for_ms. slot_map has slots, holders (each with
+/// its slots), unowned, and complete_below (the map is truncated after 4,096 leases).
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -281,7 +281,8 @@ impl ResourceDetails {
         for (holder, slots) in &map.holders {
             let leases = [&resource.lease].into_iter().chain(other_leases);
             let leases = Vec::from_iter(leases.filter(|it| it.holder.as_ref() == Some(holder)));
-            // A summary would not reveal a client that reuses another client's holder name.
+            // List the leases separately if their principals differ, because a summary would hide a
+            // client that uses another client's holder name.
             let is_mixed = leases.windows(2).any(|pair| pair[0].principal != pair[1].principal);
             let shown = if is_mixed || slots.len() == 1 { &leases[..] } else { &[] };
             lines.extend(shown.iter().map(|lease| resource.lease_line(lease)));

@@ -39,7 +39,7 @@ pub(crate) struct HistoryArgs {
     /// Show all resources whose names start with NAME; "" for all
     #[arg(long)]
     prefix: bool,
-    /// Show who held the resource in this minute or second, and the leases before: [DATE]
+    /// Show who held the resource in this minute or second, and the earlier leases. Format: [DATE]
     /// HH:MM[:SS][+HH:MM], in UTC unless it has an offset, or a duration such as "10m ago"
     #[arg(long, value_name = "TIME")]
     #[arg(value_parser = |text: &str| parse_interval(text, MachineClock.wall_clock_ms()))]

@@ -40,8 +40,8 @@ impl LeaseArgs {
 }
 
 impl LeaseKey {
-    /// Renews the lease, and checks that it belongs to the resource `name`. No other request shows
-    /// the resource of a request id.
+    /// Renews the lease, and checks that it belongs to the resource `name`. A renewal is the only
+    /// way to look up the resource of a request id.
     pub(super) async fn renew(
         self,
         client: &Client,

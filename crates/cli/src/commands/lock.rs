@@ -45,10 +45,10 @@ const FAILOVER_TIME: Duration = Duration::from_millis(2_500);
 /// if the status is above 128 (a signal), or if `lock` had to stop CMD or its children.
 ///
 /// With --hold-at-least, `lock` exits when CMD does, but nobody can acquire the resource until that
-/// long after the grant, and for the whole --lock-delay. So a short job runs on only one of the
-/// hosts that start it within this time. The resource is freed immediately only if CMD fails by
+/// long after the grant. The full --lock-delay applies too. So if several hosts start a short job
+/// within this time, only one runs it. The resource is freed immediately only if CMD fails by
 /// itself (status 1 to 128) and leaves no process behind. An outage of the cluster extends the
-/// hold, so the next run of a cron job can be skipped.
+/// hold, so a cron job may miss its next run.
 ///
 /// If renewals get no response for too long, all descendants are stopped with TERM and then KILL
 /// before the lease ends, so that none runs concurrently with the next holder. If another process
@@ -58,14 +58,14 @@ const FAILOVER_TIME: Duration = Duration::from_millis(2_500);
 /// most 8s. It is 1s for the processes that CMD leaves behind. A forwarded TERM is not followed by
 /// KILL.
 ///
-/// If a process cannot be stopped, as under sudo, `lock` prints a warning and renews the lease
-/// until the process ends. Work that CMD hands to a service, such as Docker or sshd, is not a
-/// descendant. On macOS, `lock` sees and stops only CMD's process group.
+/// If a process cannot be stopped, for example because it runs under sudo, `lock` prints a warning
+/// and renews the lease until the process ends. Work that CMD hands to a service, such as Docker or
+/// sshd, is not a descendant. On macOS, `lock` sees and stops only CMD's process group.
 ///
 /// CMD is stopped in time even if either `lock` or its watchdog process is killed or suspended. It
 /// is not stopped if both are killed or suspended, or if the whole machine is suspended. Then only
 /// a store that checks the token prevents late writes. A CMD that uses up its container's CPU quota
-/// can delay its own KILL, because the kernel throttles `lock` with it.
+/// can delay its own KILL, because the kernel then throttles `lock` too.
 ///
 /// A short --ttl frees the resource sooner after this machine dies. But with less than 6s, a leader
 /// change may stop CMD, because there is too little time to renew at the new leader. `lock` warns

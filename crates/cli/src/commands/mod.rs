@@ -105,12 +105,14 @@ enum Command {
 impl Cli {
     /// Parses the command line. Exits after printing help or a usage error.
     pub(crate) fn from_arguments() -> Self {
-        // The groups are built only for the help, so that they do not slow down other commands.
+        // The command groups are built only when help is printed, so that they do not slow down
+        // other commands.
         Self::try_parse().unwrap_or_else(|error| match error.kind() {
             ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
                 help::with_groups(Self::command()).try_get_matches().err().unwrap_or(error).exit()
             }
-            // An option or a variable was given. clap's error would list even the hidden commands.
+            // An option or environment variable was given, but no command. Print our own help,
+            // because clap's error would also list the hidden commands.
             ErrorKind::MissingSubcommand
                 if Self::command().subcommand_required(false).try_get_matches().is_ok() =>
             {

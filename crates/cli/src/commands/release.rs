@@ -51,7 +51,8 @@ pub(crate) async fn run(common: &Common, args: &ReleaseArgs) -> Result<Exit, Fai
             (Some(token), answer.was_held, answer.revision)
         }
         LeaseKey::Request(request) => {
-            // Only checks the name. If the lease has ended, the cancel below reports that.
+            // This renewal only checks the resource name. If the lease has ended, the cancel below
+            // reports that.
             let _ = key.renew(&client, resource).await?;
             let answer = client.cancel_with(request, args.work_stopped).await?;
             (answer.released_token, answer.was_live, answer.revision)

@@ -76,8 +76,8 @@ pub(crate) async fn run(common: &Common, args: &RenewArgs) -> Result<Exit, Failu
     common.output.show(&renewal).map(|()| Exit::Done)
 }
 
-/// Ignores a read that failed because the endpoints belong to two clusters. That must not prevent a
-/// renewal, whose response also shows the resource.
+/// Ignores a read that failed because the endpoints belong to two clusters. The renewal can still
+/// proceed, because its response also names the resource.
 fn ignore_cluster_conflict<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
     match read {
         Err(Error::Fault(Fault::OtherCluster { .. })) => Ok(None),

@@ -20,8 +20,8 @@ use crate::web_ui::UiHandle;
 /// random key, which keeps other users of this machine out.
 ///
 /// On any other address, the web UI has no credentials of its own. Each viewer enters a bearer
-/// token, and the access file of the cluster decides what they may do. A token needs TLS: from
-/// --ui-cert, or from a proxy that preserves the Host header and sets X-Forwarded-Proto.
+/// token, and the access file of the cluster decides what they may do. A bearer token needs TLS:
+/// from --ui-cert, or from a proxy that preserves the Host header and sets X-Forwarded-Proto.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:

@@ -32,8 +32,8 @@ const LOCAL: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 /// that exists, and does not leave new files behind on failure.
 ///
 /// The certificates are `ca`, `server` and one for each client, and `peer-ca` and `peer` for the
-/// members. Each has a file `.pem` and a private key `.key`. Without `hosts`, the existing
-/// certificates of the servers are not even read.
+/// members. Each has a file `.pem` and a private key `.key`. If `hosts` is empty, existing `server`
+/// and `peer` certificates are not checked.
 pub(crate) fn generate(
     directory: &Path,
     hosts: &[String],

@@ -246,7 +246,8 @@ fn start_daemon(directory: &Path, command: &str, name: &str) -> io::Result<Child
     let (stdout, config) = (log.try_clone()?, config_file(directory, name));
     Child::start(name, |daemon| {
         daemon.args([command, "--config"]).arg(config).arg("--stop-with-stdin");
-        // These variables are meant for another server, and could point to its data directory.
+        // Remove inherited Leasehold variables, because they are meant for another server and could
+        // point to its data directory.
         let names = std::env::vars_os().map(|(name, _)| name);
         for name in names.filter(|name| leasehold_host::is_leasehold_variable(name)) {
             daemon.env_remove(name);

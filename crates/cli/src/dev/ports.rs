@@ -1,8 +1,8 @@
 //! Reserves ports for daemons, so that clusters that start together never choose the same one.
 //!
 //! A reservation is a socket that is bound and does not listen. It is bound without SO_REUSEADDR,
-//! so it fails for a port that another cluster has reserved. SO_REUSEADDR is set after the bind, so
-//! Linux lets a daemon with that option listen on the same port.
+//! so the bind fails for a port that another cluster has reserved. SO_REUSEADDR is set after the
+//! bind, so Linux lets a daemon with that option listen on the same port.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -35,7 +35,8 @@ impl Ports {
     }
 }
 
-/// `None` if the port is free, but this system would not let a daemon listen on a reserved port.
+/// Reserves `address`. Returns `None` if the port is free, but this OS would not let a daemon
+/// listen on it while it is reserved.
 fn reserve(address: SocketAddr) -> io::Result<Option<TcpSocket>> {
     let socket = TcpSocket::new_v4()?;
     socket.bind(address)?;

@@ -67,8 +67,8 @@ pub(crate) struct OuterLease {
 }
 
 impl OuterLease {
-    /// Reads the lease from the environment. Only resource and token are required, because scripts
-    /// set these two after `leasehold acquire`.
+    /// Reads the lease from the environment. Only LEASEHOLD_RESOURCE and LEASEHOLD_TOKEN are
+    /// required, because scripts set these two after `leasehold acquire`.
     pub(crate) fn from_environment() -> Option<Self> {
         let resource = var("LEASEHOLD_RESOURCE").ok()?;
         let token = var("LEASEHOLD_TOKEN").ok()?.parse().ok()?;

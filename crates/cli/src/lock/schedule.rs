@@ -33,7 +33,8 @@ const KILL_DELAY_ORPHANS: Duration = Duration::from_secs(1);
 /// signals that are overdue.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The ttl must be this many times `--kill-after`, so that TERM comes well after a renewal is due.
+/// The ttl must be at least this many times `--kill-after`, so that TERM comes well after a renewal
+/// is due.
 pub(crate) const TTL_PER_KILL_AFTER: u32 = 3;
 
 /// When TERM and KILL are sent, relative to the lease's deadline.
@@ -100,8 +101,8 @@ pub(crate) struct Schedule {
     timing: Timing,
     deadline: Moment,
     phase: Phase,
-    /// When KILL follows a forwarded TERM. This is not a [`Phase`], because a command that exits in
-    /// time does not count as stopped.
+    /// The time at which to send KILL after a forwarded TERM. This is not a [`Phase`], because a
+    /// command that exits in time does not count as stopped.
     kill_at: Option<Moment>,
 }
 

@@ -161,7 +161,8 @@ impl Supervisor {
         command: &[OsString],
         limits: StopOptions,
     ) -> io::Result<Self> {
-        // A script that ends with `exec leasehold lock` leaves its children to this process.
+        // Exclude existing children, because this process inherits them from a script that ends
+        // with `exec leasehold lock`.
         let descendants = Descendants::excluding_existing();
         let sigchld = signal(SignalKind::child())?;
         let (watchdog, socket) = Watchdog::start(lease, command, limits)?;
@@ -272,9 +273,9 @@ impl Supervisor {
         matches!(taken, Ok(bytes) if bytes == line.len())
     }
 
-    /// Finds out how the command ended, at a time when the watchdog should have killed it. The
-    /// watchdog may have done so while this process was suspended. If no report comes, this process
-    /// kills the command, and returns `None`.
+    /// Finds out how the command ended. Called when the watchdog's KILL is overdue. The watchdog
+    /// may have killed the command while this process was suspended. If no report comes, this
+    /// process kills the command, and returns `None`.
     async fn final_report(&mut self, lease: &LeaseGuard) -> Option<Outcome> {
         let received = tokio::time::timeout(FINAL_REPORT_TIMEOUT, async {
             loop {

@@ -72,10 +72,12 @@ impl Tree {
             .then(|| format!("cannot stop some of the command's processes{names}: {why}"))
     }
 
-    /// Like [`stop`](Self::stop), for the command's first process alone. It must not be reaped yet.
+    /// Like [`stop`](Self::stop), but only for the command's first process, which must not have
+    /// been reaped yet.
     pub(super) fn stop_first_process(&self, signal: Signal) -> Option<String> {
         let sent = kill_process(self.group, signal);
-        // The command cannot stop its helpers while they are suspended.
+        // Resume the whole group, because the command cannot stop its helpers while they are
+        // suspended.
         signal_group(self.group, Signal::CONT);
         sent.err()
             .map(|error| format!("cannot send {} to the command: {error}", signals::name(signal)))

@@ -134,7 +134,8 @@ async fn watch(args: &WatchdogArgs) -> io::Result<()> {
     watchdog.send(&ToSupervisor::Ready { group: group.as_raw_nonzero().get() }).await;
 
     // An outer `lock` kills the supervisor when its own lease ends. On macOS, its KILL does not
-    // reach this process or the command, so the command must not get more time.
+    // reach this process or the command, so a nested watchdog kills the command immediately when
+    // its supervisor dies.
     let is_nested = environment::nesting_depth() > 1;
     let without_supervisor = if is_nested { Cause::LeaseLost } else { Cause::SupervisorGone };
     let mut supervisor_lives = true;
@@ -215,7 +216,7 @@ impl Watchdog {
         match (self.state, signal) {
             (State::AtGate, _) => {}
             (_, Signal::INT | Signal::TERM) => self.signal(signal, Scope::WithoutDaemons).await,
-            // The process group id may have been reused.
+            // Send nothing, because the process group id may have been reused.
             (State::Reaped { .. }, _) => {}
             (State::Running { .. }, _) => {
                 if !signal_group(self.tree.group(), signal) {

@@ -107,8 +107,8 @@ impl<T> AcquireBuilder<T> {
     /// How long to wait in the queue if another client holds the resource: 0 to 24 h. Default: 0,
     /// which means that the acquire fails immediately.
     ///
-    /// [`Duration::MAX`] waits forever, even while the cluster cannot be reached. After each 24 h
-    /// the claim then joins the end of the queue again.
+    /// [`Duration::MAX`] waits forever, even while the cluster cannot be reached. The client then
+    /// sends a new acquire every 24 h, which moves it to the back of the queue.
     ///
     /// # Examples
     /// ```no_run
@@ -169,7 +169,7 @@ impl<T> AcquireBuilder<T> {
     }
 
     /// Lengthens the lock-delay, so that the resource or slot stays unavailable until this long
-    /// after the grant: 0 to 24 h. Then a short job runs on only one of the hosts that start it.
+    /// after the grant: 0 to 24 h. So if several hosts start the same short job, only one runs it.
     /// Applies even after a release. Cannot be combined with [`wait`](Self::wait) or
     /// [`shared`](Self::shared).
     pub fn hold_at_least(mut self, time: Duration) -> Self {

@@ -91,7 +91,7 @@ impl Claims {
         }
     }
 
-    /// Whether there is no claim, not even one that is ending.
+    /// Whether there are no claims, including claims that are ending.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
@@ -210,8 +210,9 @@ impl Claims {
         self.attempts.forget(numbers);
     }
 
-    /// Renews the waiting claims after an old stream has closed. A node withdraws each claim whose
-    /// latest request arrived on the closed stream, and that request may have been a delayed one.
+    /// Renews the waiting claims after an old stream has closed. A node withdraws each waiting
+    /// claim whose latest request arrived on the closed stream. A delayed request on the old stream
+    /// may have been the latest to arrive.
     pub fn on_old_stream_closed(&mut self, now: Reading) {
         let waiting = self.entries.iter().filter(|(_, entry)| entry.claim.is_waiting());
         for key in Vec::from_iter(waiting.map(|(key, _)| *key)) {
@@ -417,8 +418,8 @@ impl Claims {
             .iter()
             .filter_map(|(key, _)| self.entries.get(key)?.claim.validity())
             .map(|validity| validity.bound().remaining(&now))
-            // Skip expired validities (of waiting claims): short timeouts would only flood a slow
-            // cluster.
+            // Ignore waiting claims whose validity has run out, because short timeouts would only
+            // flood a slow cluster.
             .filter(|left| to_send == MessageKind::Renew && !left.is_zero())
             .min();
         let timeout = self.timeouts.next_timeout(left.unwrap_or(Duration::MAX));

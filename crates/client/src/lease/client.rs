@@ -83,9 +83,9 @@ impl Client {
         answer.await.unwrap_or(false)
     }
 
-    /// Ends all claims of this client and its clones, and waits for the cluster's responses. Leases
-    /// are lost, and their lock-delays apply, because their work may continue. Waiting and later
-    /// acquires fail with [`Error::Closed`]. Reads and watches keep working.
+    /// Ends all claims of this client and its clones, and waits for the cluster's responses. All
+    /// leases become lost, and their lock-delays apply, because their work may continue. Waiting
+    /// and later acquires fail with [`Error::Closed`]. Reads and watches keep working.
     ///
     /// Cancel safe: the client keeps ending the claims in the background.
     ///

@@ -195,7 +195,7 @@ impl LeaseGuard {
 
     /// The moment until which the lease is valid. Each successful renewal moves it forward.
     ///
-    /// To get the time left, also in another process on this machine:
+    /// To get the time left, even in another process on this machine:
     /// `guard.bound().remaining(&MachineClock.read())`.
     pub fn bound(&self) -> Moment {
         self.lease.view.bound()
@@ -285,8 +285,8 @@ impl LeaseGuard {
     }
 
     /// Stops renewing, but does not release: the lease remains held until its ttl runs out. Returns
-    /// the moment until which it is valid, which can be only half a ttl away. For programs that
-    /// pass the token to another process and exit.
+    /// the moment until which it is valid, which may be as little as half a ttl from now. For
+    /// programs that pass the token to another process and exit.
     pub fn leave(self) -> Moment {
         let bound = self.bound();
         self.lease.view.mark_lost(LostReason::Released);

@@ -209,7 +209,8 @@ impl Session {
         while !self.is_done() {
             let (runtime, pause) = (Arc::clone(&self.config.runtime), self.wake_in());
             let event = self.next_event(async move { runtime.sleep(pause).await }).await;
-            // Read the clock once for all ready events. Validity counts from the reading in `step`.
+            // Read the clock once for all ready events. This is safe, because `step` reads it again
+            // before it sends anything.
             let now = self.config.clock.read();
             self.on_event(event, now);
             for _ in 1..EVENT_BATCH_MAX {
@@ -404,7 +405,8 @@ impl Session {
             | ClaimEvent::Over(Err(Fault::OutcomeUnknown { why })) => {
                 why.extend(find().map(|slowness| format!(": {slowness}")));
             }
-            // The application can give up a lease just before its validity runs out.
+            // Log for every loss reason, because the application can give up a lease just before
+            // its validity runs out.
             ClaimEvent::Lost(_) if !self.is_slowness_logged => {
                 let Some(slowness) = find() else { return };
                 tracing::error!("a lease ended while its renewal was unanswered: {slowness}");
@@ -421,8 +423,8 @@ impl Session {
             let _ = reply.send(Err(Error::Closed));
             return;
         }
-        // Skips a request whose acquire was dropped. Its `EndRequest` message may have arrived
-        // before the request, and then nothing would ever end this claim.
+        // Skip the request if its acquire future was dropped. Its `EndRequest` message may have
+        // arrived before the request, and then nothing would ever end this claim.
         if !reply.is_closed() {
             self.owners.add(key, (acquire.resource.clone(), acquire.terms.kind), notice, reply);
             self.claims.acquire(key, acquire, notice, now);
@@ -471,8 +473,8 @@ impl Session {
                 self.leader_elsewhere = Some(leader.clone());
                 self.follow_leader(now);
             }
-            // `NoLeader` without an address can be older than the node's last message about the
-            // leader.
+            // Keep the known leader on `NoLeader` without an address, because that fault can be
+            // older than the node's last message about the leader.
             _ => {}
         }
         self.faults_in_a_row += 1;

@@ -159,7 +159,8 @@ impl Client {
         self.release_with(resource, token, false).await
     }
 
-    /// Like [`release`](Self::release). With `work_stopped` there is no lock-delay.
+    /// Like [`release`](Self::release), but the lock-delay does not apply if `work_stopped` is
+    /// true.
     ///
     /// # Errors
     /// The same as for [`release`](Self::release). A lease that has already ended is not an error.
@@ -188,7 +189,7 @@ impl Client {
         self.cancel_with(request, false).await
     }
 
-    /// Like [`cancel`](Self::cancel). With `work_stopped` there is no lock-delay.
+    /// Like [`cancel`](Self::cancel), but the lock-delay does not apply if `work_stopped` is true.
     ///
     /// # Errors
     /// The same as for [`cancel`](Self::cancel). A claim that has already ended is not an error.

@@ -8,8 +8,8 @@
 //! Real clocks need a margin. The rates of the leader's clock and of the client's clock may each be
 //! wrong by rho = 0.1 %. In the worst case lease time runs at `1 + rho` and the client's clock at
 //! `1 - rho`, which leaves `valid_for * (1 - rho) / (1 + rho)`. Lease time is rounded to 1 ms, both
-//! at the deadline and when the request is applied, which takes another 2 ms. (Gray and Cheriton,
-//! SOSP 1989, also count from the request.)
+//! at the deadline and when the request is applied, so the margin includes another 2 ms. (Gray and
+//! Cheriton, SOSP 1989, also measure from the send time of the request.)
 //!
 //! This guarantees invariant C1: the client trusts a lease only while the cluster keeps it. It
 //! requires that the clock is read before the request is sent, and that

@@ -78,8 +78,7 @@ impl SharedView {
         self.refresh_state(&mut view).may_act()
     }
 
-    /// Marks the lease as lost. If it was lost before, it keeps its first reason, which is
-    /// returned.
+    /// Marks the lease as lost. If it was already lost, keeps and returns the first reason.
     pub(crate) fn mark_lost(&self, reason: LostReason) -> Option<LostReason> {
         let mut view = self.view.lock();
         let earlier = self.refresh_state(&mut view).remaining().err();
@@ -93,7 +92,7 @@ impl SharedView {
         self.refresh_state(&mut view);
     }
 
-    /// Sets the latest time for the stop notice.
+    /// Sets the moment at which the holder gets a stop notice, even if renewals succeed.
     pub(crate) fn hold_until(&self, end: Moment) {
         self.view.lock().hold_ends = Some(end);
     }

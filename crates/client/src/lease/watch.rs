@@ -87,7 +87,7 @@ pub enum WatchEventKind {
 ///
 /// If the connection breaks, the watch continues on any node after the last delivered event. It
 /// retries without limit. It ends with an error if the cluster no longer keeps the next events, or
-/// if another cluster replaces it, as after a restore.
+/// if another cluster replaces this one, for example after a restore.
 pub struct Watch {
     events: Pin<Box<dyn Stream<Item = Result<WatchEvent, Error>> + Send>>,
     started_after: Revision,
@@ -155,8 +155,8 @@ impl Client {
         self.start_watch(prefix, false, after).await
     }
 
-    /// With `exact`, `prefix` is the whole name, and an outage ends the watch after the request
-    /// timeout, because an observer must report it.
+    /// Starts a watch. If `exact` is true, `prefix` is the whole resource name. An outage then ends
+    /// the watch after the request timeout, because an observer must report outages.
     pub(crate) async fn start_watch(
         &self,
         prefix: &str,

@@ -142,7 +142,7 @@ impl AcquireBuilder<BTreeSet<String>> {
                 leases.0.iter().for_each(|lease| lease.set_max_hold(self.max_hold));
                 return Ok(leases.into_set());
             }
-            // Without a response, the releases continue in the background.
+            // If the cluster does not respond, the releases continue in the background.
             let releases = join_all(leases.0.iter().map(|lease| lease.send_end(true)));
             config.runtime.timeout(config.request_timeout, releases).await;
             claimed?;

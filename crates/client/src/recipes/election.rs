@@ -18,7 +18,8 @@ use crate::lease::watch::{Watch, WatchEvent, WatchEventKind};
 const PAUSE: Duration = Duration::from_millis(100);
 
 impl Client {
-    /// Takes part in the election `name`. Set the options, then `.await` the leadership.
+    /// Takes part in the election `name`. Set the options, then `.await` the campaign to become the
+    /// leader.
     ///
     /// # Errors
     /// A campaign keeps waiting during outages. Awaiting it fails with:
@@ -66,9 +67,9 @@ impl Client {
 /// A request for leadership. Awaiting it waits until this client is the leader, even during
 /// outages.
 ///
-/// Candidates become leader in FIFO order. After each 24 h a candidate joins the end of the queue
-/// again, because that is the maximum wait of a claim. Cancel safe: dropping the future withdraws
-/// the candidate.
+/// Candidates become leader in FIFO order. A claim can wait for at most 24 h, so a candidate sends
+/// a new acquire every 24 h. That moves it to the back of the queue. Cancel safe: dropping the
+/// future withdraws the candidate.
 ///
 /// # Errors
 /// See [`Client::campaign`].

@@ -22,8 +22,8 @@ use crate::transport::channels::Link;
 use crate::transport::retry::Retrier;
 use crate::transport::write_stream::{WriteOutcome, WriteStream};
 
-/// How long an attempt waits for late responses to the other attempts, if only those can show
-/// whether a write was applied.
+/// How long an attempt waits for late responses to the other attempts. It waits only if it needs
+/// them to know whether a write was applied.
 const LATE_RESPONSE_WAIT: Duration = Duration::from_millis(200);
 
 /// Retries the writes until each has a definite response, the request timeout passes, or
@@ -60,8 +60,8 @@ pub(super) async fn write_batch(
     writes.into_inner().into_iter().map(outcome).collect()
 }
 
-/// Sends each write with an unknown outcome once. If several fail, an unknown-outcome fault takes
-/// priority.
+/// Sends each write with an unknown outcome once. If several writes fail, prefers to return a fault
+/// with an unknown outcome.
 async fn attempt(
     writes: &Mutex<Vec<Write>>,
     stream: Arc<WriteStream>,

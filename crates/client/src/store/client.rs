@@ -101,7 +101,7 @@ impl StoreClient {
 
     /// The database id to send with each request, or 0 if there is only one store. Two databases
     /// would have two high-water marks, so one of them could accept a stale token. The first
-    /// request therefore checks all reachable stores.
+    /// request therefore checks that all reachable stores have the same database.
     pub(crate) async fn database_id(&self) -> Result<u64, Error> {
         let Inner { retrier, database_id } = &*self.inner;
         match database_id.get() {

@@ -59,7 +59,7 @@ impl StoreClient {
         FencedStore { store, grant: guard.grant(), own: Some((lease, writer)) }
     }
 
-    /// Like [`fenced`](Self::fenced), with a token from another process, as under `leasehold lock`.
+    /// Like [`fenced`](Self::fenced), with a token from another process, such as `leasehold lock`.
     /// The client cannot check that lease, but the store refuses the token after it has seen a
     /// larger one.
     ///

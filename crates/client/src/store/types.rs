@@ -93,7 +93,7 @@ pub struct StoreStatus {
     pub cluster_id: String,
     /// The smallest token that the store accepts.
     pub floor: u64,
-    /// The highest floor that a prune has set for a prefix. 0 if there is none.
+    /// The highest floor that pruning has set for a prefix. 0 if there is none.
     pub highest_prefix_floor: u64,
     /// The number of writes accepted so far, on all resources.
     pub revision: u64,
@@ -103,7 +103,7 @@ pub struct StoreStatus {
     pub keys: u64,
     /// The highest token seen on any resource.
     pub highest_token: u64,
-    /// Writes and reads refused as stale since the store was started.
+    /// Number of writes and reads refused as stale since the store was started.
     pub stale_refused: u64,
     /// A hash of the access file. Empty if the store has no access rules.
     pub access_digest: String,
@@ -118,8 +118,8 @@ pub struct StoreStatus {
 }
 
 impl StoreStatus {
-    /// The highest token that the store has seen or refuses. Its cluster has issued this token,
-    /// unless it was forged.
+    /// The highest token that the store has seen, or that is below one of its floors. The cluster
+    /// has issued this token, unless it was forged.
     pub fn last_known_token(&self) -> u64 {
         self.highest_token.max(self.floor.max(self.highest_prefix_floor).saturating_sub(1))
     }

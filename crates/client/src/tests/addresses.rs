@@ -25,7 +25,7 @@ const TTL: Duration = Duration::from_secs(9);
 struct MultiAddressHost {
     endpoint: String,
     pinned: Vec<Address>,
-    /// The connections that have gone to the first server of the first address.
+    /// Number of connections that have gone to the first server of the first address.
     to_first: Arc<AtomicUsize>,
 }
 

@@ -81,8 +81,8 @@ impl Channels {
     }
 
     /// Gives the next call a new connection, because a load balancer may route it to a healthy
-    /// node. Calls in flight keep the old connection. `sent` is the start of the failed attempt:
-    /// attempts that fail together replace the channel only once.
+    /// node. Calls in flight keep the old connection. `sent` is the start time of the failed
+    /// attempt. It ensures that attempts that fail together replace the channel only once.
     pub(crate) fn failed(&self, address: &Address, sent: Instant, fault: &Fault) {
         let is_busy = matches!(fault, Fault::QueueFull { .. } | Fault::TooManyRequests { .. });
         // A channel that could not connect dials again by itself, with a longer timeout.

@@ -65,8 +65,8 @@ impl Endpoints {
         self.others = others.cloned().collect();
     }
 
-    /// Records the nodes suggested by a fault, unless members are already known, which are probably
-    /// more recent.
+    /// Records the redirect targets of a fault. Does nothing if members are already known, because
+    /// that list is probably more recent.
     pub(crate) fn learn_from(&mut self, fault: &Fault) {
         if self.others.is_empty() {
             self.record_members(&redirect_targets(fault));

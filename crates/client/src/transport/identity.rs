@@ -84,7 +84,8 @@ struct State {
     /// Whether a survey has found the client's cluster and no other.
     is_confirmed: bool,
     seen: ClusterIds,
-    /// Why the last survey could not confirm the only cluster that responded.
+    /// Set if only one cluster responded to the last survey, but from too few endpoints to confirm
+    /// it.
     doubt: Option<Fault>,
     surveyed_at: Option<Instant>,
     /// The last conflict that was logged.
@@ -99,8 +100,8 @@ impl Identity {
         Self { config, state: state.into(), surveying: Default::default(), leases: Arc::default() }
     }
 
-    /// The reference count of live leases. The client does not switch clusters while an upgraded
-    /// reference exists.
+    /// The reference count of live leases. Each lease upgrades this `Weak`, and the client does not
+    /// switch clusters while any lease exists.
     pub(crate) fn leases(&self) -> Weak<()> {
         Arc::downgrade(&self.leases)
     }
@@ -196,9 +197,9 @@ impl Identity {
 
     /// The cluster id to send with a unary call. `None` if no endpoint has responded yet.
     ///
-    /// # Errors
-    /// [`Fault::OtherCluster`], if the endpoints have never agreed, or [`Fault::Unreachable`] if
-    /// too few respond. A call about a claim fails only if the client cannot even choose a cluster.
+    /// # Errors [`Fault::OtherCluster`], if the endpoints have never agreed, or
+    /// [`Fault::Unreachable`] if too few respond. A call about an existing claim fails only if the
+    /// client has no cluster id yet.
     pub(crate) async fn cluster_id_for_call(
         &self,
         purpose: Purpose,
@@ -261,9 +262,9 @@ impl Identity {
         (state.seen, state.surveyed_at) = (seen, Some(runtime.now()));
     }
 
-    /// Asks each address of each endpoint. An address without a cluster is asked again after each
-    /// connect timeout, because a load balancer may then choose another node. The first response's
-    /// round trip sets the timeout for the others.
+    /// Asks each address of each endpoint. An address that has not reported a cluster id is asked
+    /// again after each connect timeout, because a load balancer may then choose another node. The
+    /// first response's round trip sets the timeout for the others.
     async fn query_all_addresses(&self, known: KnownResult<'_>) -> BTreeMap<Address, SurveyResult> {
         let CheckedConfig { endpoints, connector, runtime, connect_timeout, .. } = &self.config;
         let longest =

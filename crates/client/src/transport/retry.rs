@@ -57,7 +57,8 @@ impl Retrier {
 
     /// Retries a call until there is a definite response, the request timeout passes, or
     /// `should_retry` returns false after a fault or timeout. In the last case it still waits for
-    /// the attempts in flight. With a `cluster`, only its nodes accept the request.
+    /// the attempts in flight. If `cluster` is set, only the nodes of that cluster accept the
+    /// request.
     ///
     /// If there is no definite response, returns the first fault after which the request may have
     /// been applied. If there is no such fault, returns the last one.
@@ -142,8 +143,8 @@ impl Retrier {
                 // to another cluster.
                 route.on_fault(&fault, own.is_some());
                 let again = runtime.now() + backoff.pause(&**random);
-                // The last attempt needs time for its response, because a timeout would turn "not
-                // applied" into an unknown outcome.
+                // Reserve time for the response to the last attempt, because a timeout would turn
+                // "not applied" into an unknown outcome.
                 let reserve = match unknown.is_none() && open.is_empty() {
                     true => {
                         (runtime.now() - sent + timeouts::TIMEOUT_MIN).min(*request_timeout / 10)
@@ -174,8 +175,8 @@ impl Retrier {
         Fault::OutcomeUnknown { why }
     }
 
-    /// Whether the endpoints resolve to more than one address. Waits for the lookup of a single
-    /// name.
+    /// Whether the endpoints resolve to more than one address. If there is only one endpoint, waits
+    /// for its DNS lookup.
     pub(crate) async fn has_several_addresses(&self) -> Result<bool, Fault> {
         let CheckedConfig { endpoints, request_timeout, connector, runtime, .. } = &self.config;
         let [only] = &endpoints[..] else { return Ok(true) };

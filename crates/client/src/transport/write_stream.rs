@@ -1,4 +1,4 @@
-//! One WriteStream to a store, which the writes of all leases share.
+//! One WriteStream RPC to a store, shared by the writes of all leases.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

@@ -16,7 +16,7 @@ use crate::version::DataVersion;
 pub struct Batch {
     /// The data version, which determines how the entry is encoded and applied.
     pub version: DataVersion,
-    /// The timestamp: the leader's lease time after the last command had arrived.
+    /// The timestamp: the leader's lease time, read after the batch's last command arrived.
     pub at: LeaseTime,
     /// The commands, in the order in which they arrived.
     pub commands: Vec<Command>,

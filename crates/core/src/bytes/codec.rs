@@ -1,12 +1,13 @@
 //! The binary format. Logs and snapshots stay on disks for years, so their encoding is written out
 //! field by field, and does not change when a type changes.
 //!
-//! Every document starts with two bytes: its kind and its [`DataVersion`]. Numbers are LEB128.
-//! Strings and lists start with their length.
+//! A *document* is an encoded log entry, snapshot, or list of commands or outcomes. It starts with
+//! two bytes: its kind and its [`DataVersion`]. Numbers are LEB128. Strings and lists start with
+//! their length.
 //!
 //! Input may be hostile, so reading is strict. Each value has exactly one encoding, a length must
-//! fit the bytes that are left, and no byte may be left over. There is no checksum here, because
-//! the code that stores a document adds its own.
+//! not exceed the remaining input, and trailing bytes are an error. There is no checksum here,
+//! because the code that stores a document adds its own.
 
 use alloc::format;
 use alloc::string::String;

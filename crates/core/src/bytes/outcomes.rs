@@ -112,8 +112,7 @@ impl Field for Refusal {
         let find = |name: &str| {
             metadata.iter().find(|(known, _)| *known == name).map(|(_, value)| (*value).to_owned())
         };
-        // Each refusal has one encoding, so an extra field is invalid, and so is `07` for the
-        // number 7.
+        // Accept only the canonical encoding: no extra fields, and `7` rather than `07`.
         Self::from_metadata(reason, &find)
             .filter(|refusal| {
                 refusal

@@ -41,8 +41,8 @@ impl FrozenState {
         self.encode_after(Vec::new())
     }
 
-    /// Appends the snapshot to `head`. Preallocates the buffer, because reallocating a large
-    /// snapshot costs hundreds of megabytes.
+    /// Appends the snapshot to `head`. Preallocates the buffer, because growing a large buffer
+    /// temporarily needs hundreds of megabytes more.
     pub fn encode_after(&self, mut head: Vec<u8>) -> Vec<u8> {
         head.reserve(self.bytes);
         let mut writer = Writer::after(head, Document::Snapshot, self.version);

@@ -2,7 +2,8 @@
 //! the field from the item with that handle.
 //!
 //! Storing the keys (request id and token) in the tables would cost 59 more bytes per lease at a
-//! million leases. It would not avoid a cache miss, because the claim is read next anyway.
+//! million leases. It would not avoid a cache miss either, because each lookup then reads the claim
+//! anyway.
 
 use core::hash::{BuildHasher, Hash};
 use core::marker::PhantomData;

@@ -69,7 +69,7 @@ impl Names {
     }
 
     /// Records that a name was added or removed. If the table already has a change of this name,
-    /// both cancel out, because a name is added and removed alternately.
+    /// the two changes cancel out, because inserts and removals of a name alternate.
     #[inline(always)]
     fn change(&mut self, name: &ResourceName, change: Change) {
         match self.pending.entry(name.clone()) {

@@ -1,4 +1,4 @@
-//! Hash tables that grow and shrink in small steps.
+//! Partitioned hash tables, which avoid long pauses when they are resized.
 //!
 //! A hash table moves all its entries when it is resized. With a million claims, every command
 //! would wait 0.2 s for that. So a large table has partitions, and each is resized independently.

@@ -25,7 +25,7 @@ const BASIC_BATCH: &str = "0101 ac02 06 \
     06 80897a a08d06 80c2d72f 80c2d72f e807 80b89929 e0d403 c0843d fa01 8002 80dddb01 80808040 \
     07 a08d06 80c2d72f 80c2d72f e807 80b89929 e0d403 c0843d fa01 8002 80dddb01 80808040";
 
-/// Golden bytes for the optional features: terms, `work_stopped`, notes, `ReleaseRest` and
+/// Golden bytes for the optional features: claim options, `work_stopped`, notes, `ReleaseRest` and
 /// `Withdraw`.
 const EXTENDED_BATCH: &str = "0101 ac02 08 \
     01 046c6f636b 03616e6e 616e6e20202020202020202020202020 904e 00 01 00000000 \
@@ -411,27 +411,28 @@ fn restoring_an_inconsistent_snapshot_fails_and_reports_the_broken_invariant() {
         }
     };
     let padding = "20202020202020202020202020";
-    // Ann's deadline is now, or one millisecond more than a ttl from now.
+    // Two corruptions: ann's claim is already due, and ann's deadline is 1 ms beyond her ttl.
     assert_eq!(breaks("01 904e 904e f855", "01 904e 904e e807"), "I1");
     assert_eq!(breaks("01 904e 904e f855", "01 904e 904e f955"), "I1");
-    // Bob's wait is over.
+    // Bob is still queued, although his wait has timed out.
     assert_eq!(breaks("01 e807 b0ea01 03", "01 e807 00 03"), "I1");
     // A token that was not issued yet, and a token that was issued twice.
     assert_eq!(breaks("02 01 e807", "02 03 e807"), "I2");
     assert_eq!(breaks("02 02 e807", "02 01 e807"), "I2");
-    // Cy has bob's request id, or the remembered id of eve is also bob's.
+    // A duplicate request id: bob's id replaces first cy's id, and then eve's remembered id.
     assert_eq!(
         breaks(&format!("026379 637920 {padding}"), &format!("026379 626f62 {padding}")),
         "I4"
     );
     assert_eq!(breaks(&format!("657665 {padding}"), &format!("626f62 {padding}")), "I4");
-    // Cy has the same age as bob, or eve's id ended after now.
+    // Two corruptions: cy's claim has the same `age` as bob's, and eve's id ended in the future.
     assert_eq!(breaks("04 904e 904e f855", "03 904e 904e f855"), "I5");
     assert_eq!(
         breaks(&format!("657665 {padding} 02 e807"), &format!("657665 {padding} 02 e907")),
         "I5"
     );
-    // Cy holds "lock" too, or bob waits for a resource that nobody holds.
+    // Two corruptions: ann and cy both hold the resource "lock" (I6), and bob waits for a free
+    // resource (I7).
     assert_eq!(breaks("04646f6f72", "046c6f636b"), "I6");
     assert_eq!(breaks("046c6f636b 03626f62", "0477616c6c 03626f62"), "I7");
 }
@@ -439,8 +440,8 @@ fn restoring_an_inconsistent_snapshot_fails_and_reports_the_broken_invariant() {
 #[test]
 fn commands_are_refused_when_tokens_are_exhausted_even_at_revision_zero() {
     let fresh = LeaseState::new(settings()).snapshot();
-    // The last six bytes: no claims left to end, revision 0, next token 1, no grace period, claims
-    // or ended ids.
+    // The last six bytes: no expiry cursor, revision 0, next token 1, no grace period, no claims
+    // and no ended ids.
     let settings_end = fresh.len() - 6;
     assert_eq!(fresh[settings_end..], [0, 0, 1, 0, 0, 0]);
     let largest = hex("00 00 ffffffffffffffffff01 00 00 00");

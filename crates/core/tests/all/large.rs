@@ -21,7 +21,8 @@ const CLAIMS_PER_ENTRY: u64 = 500;
 const ENTRIES: u64 = 48;
 /// Smaller than the number of claims that end, so that the table of ended ids fills up.
 const ENDED_MEMORY_MAX: u64 = 10_000;
-/// Resources with thousands of readers, of slots and of waiting claims.
+/// One resource with thousands of readers, one with thousands of slots, and one with thousands of
+/// waiting claims.
 const CROWDED: [&str; 3] = ["file", "pool", "queue"];
 
 /// A pseudo-random number below `end`, which depends only on `number` and `purpose`.

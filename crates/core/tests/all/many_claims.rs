@@ -42,7 +42,8 @@ fn a_hundred_thousand_leases_expire_in_consecutive_batches() {
         let ends = late.events.iter().filter(|event| expired(&event.kind)).count();
         assert_eq!(ends, most.min(left));
         left -= ends;
-        // More than 2^16 claims, and later as many remembered ids.
+        // Checks the state once with more than 2^16 claims, and once with more than 2^16 remembered
+        // ids.
         if [most, 300 * most].contains(&(100_000 - left)) {
             state = LeaseState::restore(&state.snapshot()).unwrap();
             assert_eq!((state.claims_len(), state.ended_len()), (left, 100_000 - left));

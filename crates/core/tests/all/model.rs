@@ -32,7 +32,8 @@ enum Action {
     Pulse,
 }
 
-/// The options of a claim. `kind` usually selects the resource's typical lease kind.
+/// The options of a claim. Most values of `kind` select the lease kind that is typical for the
+/// resource.
 #[derive(Clone, Debug)]
 struct TermsChoice {
     kind: u8,
@@ -214,7 +215,7 @@ impl Scenario {
         Self::starting_at(LeaseState::new(settings(ends_per_entry)), 0)
     }
 
-    /// Starts after a lost cluster. All new tokens are larger than `token`.
+    /// Starts a cluster that replaces a lost one. All new tokens are larger than `token`.
     fn above(token: u64) -> Self {
         let first = FencingToken::new(token + 1).expect("a token");
         Self::starting_at(LeaseState::after_lost_cluster(settings(2), first, 40_000), 40_000)

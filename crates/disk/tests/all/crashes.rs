@@ -213,8 +213,8 @@ fn keep_block(from: u64, kept: u64) -> impl Fn(UnsyncedChange<'_>) -> bool {
     }
 }
 
-/// A payload whose record fills exactly one block. The next group after a torn group gets the same
-/// number, so the second record of the torn group must not complete it.
+/// A payload whose record fills exactly one block. The group after a torn group reuses its number,
+/// and recovery must not combine records of the two.
 fn block(fill: u8) -> Vec<u8> {
     vec![fill; 4_040]
 }
@@ -245,8 +245,8 @@ fn records_from_a_torn_write_stay_invalid_if_zeroing_fails() {
     let (mut stream, _, _) = RecordStream::open(disk.mount(), preallocated()).unwrap();
     write_without_sync(&disk, &mut stream, &[block(b'a'), block(b'b')]);
     disk.crash_keeping(keep_block(DATA_START, 1));
-    // The process can read the zeros, but they did not reach the disk. So the next recovery sees no
-    // torn group.
+    // Recovery overwrites the torn group with zeros, but its fsync fails. The zeros are readable
+    // although they are not on the disk, so the next recovery sees no torn group.
     disk.fail_sync_at(1);
     try_open(&disk).unwrap_err();
     disk.kill_process();

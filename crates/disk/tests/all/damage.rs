@@ -27,8 +27,8 @@ fn every_bit_flip_outside_records_is_detected_or_harmless() {
     for file in &all_names {
         let bytes = disk.contents(file).unwrap();
         let used = bytes.len() as u64 * 8;
-        // The first 80 bytes of each block, which contain all headers and markers, and every 61st
-        // bit of the rest.
+        // Flip every bit in the first 80 bytes of each block, which contain all headers and
+        // markers. Elsewhere, flip every 61st bit.
         let dense = |bit: &u64| *bit % 32_768 < 640 || bit.is_multiple_of(61);
         for bit in (0..used).filter(dense) {
             let disk = disk.image();

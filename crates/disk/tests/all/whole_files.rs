@@ -367,7 +367,7 @@ fn a_disk_copied_from_a_running_node_stays_refused_even_if_its_log_grows() {
     assert!(
         refused.to_string().contains("old copy") && refused.to_string().contains("original disk")
     );
-    // The refusal survives a power cut of the refusing node, even if the copy's log grows.
+    // The peer still refuses the copy after its own power cut, even if the copy's log grows.
     peer.crash_keeping(|_| false);
     let mut memory = PeerMemory::open(peer.mount()).unwrap();
     for grown in [24, 25, 1_000] {

@@ -90,7 +90,7 @@ impl Storage {
         }
     }
 
-    /// Raises the floor. Drops the mark if the floor allows it, as a store does to save space.
+    /// Raises the floor. Drops the mark if it is below the floor, as a store does to save space.
     fn raise_floor(&mut self, to: u64) {
         self.floor = self.floor.raised_to(Floor::new(to));
         if self.mark.to_parts().0 < self.floor.get() {

@@ -1,4 +1,4 @@
-//! All orderings of a mark and a presented pair of token and sequence.
+//! A table test: compares smaller, equal and larger tokens and sequences with a mark.
 
 use leasehold_fence::{Admission, Floor, Mark, Stale};
 use leasehold_types::FencingToken;

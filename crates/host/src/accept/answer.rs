@@ -22,8 +22,8 @@ const PIECE_BYTES: usize = 16 << 10;
 #[derive(Debug)]
 pub(crate) struct ResponseBody {
     call: OpenCall,
-    /// Whether the client reads a status from the trailers. If not, an aborted response fails the
-    /// body, so that the client cannot mistake it for a complete one.
+    /// Whether the client reads a status from the trailers. If not, an aborted response ends with a
+    /// body error, so that the client cannot mistake it for a complete one.
     is_grpc: bool,
     is_over: bool,
     /// The largest chunk so far. The encoder of a stream keeps a buffer of this size.

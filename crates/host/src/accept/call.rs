@@ -46,9 +46,9 @@ impl UnsentResponse {
 #[derive(Debug)]
 pub(crate) struct Call {
     pub(crate) slot: Arc<ConnectionSlot>,
-    /// Bytes of the buffer for the request.
+    /// Size of the request buffer, in bytes.
     request: AtomicUsize,
-    /// Bytes of responses that the client has not read.
+    /// Number of response bytes that the client has not read.
     answers: AtomicUsize,
     /// Bytes charged to the caller and the port until the call is dropped.
     overhead: AtomicUsize,
@@ -175,7 +175,7 @@ impl Drop for OpenCall {
     }
 }
 
-/// Bytes that count towards the memory limits of a call's connection until this is dropped.
+/// A memory charge against the limits of a call's connection, released on drop.
 #[derive(Debug)]
 pub struct HeldBytes {
     call: Option<Arc<Call>>,
@@ -232,8 +232,8 @@ impl CallInfo {
         attached.unwrap_or_else(|| Self::without_port(Principal::ANONYMOUS, None, Source::NODE))
     }
 
-    /// Holds the permit until the response starts, because building a large response takes a lot of
-    /// memory.
+    /// Holds the permit until the response starts, so that it covers the memory used to build a
+    /// large response.
     pub fn keep_until_answered(&self, permit: Permit) {
         if let Some(call) = &self.call {
             call.answer.lock().permit = Some(permit);
@@ -257,8 +257,8 @@ impl CallInfo {
         }
     }
 
-    /// Protects the connection from eviction for 30 s, because its client has a live claim. When
-    /// the port is full, it closes the other connections first.
+    /// Protects the connection from eviction for 30 s, because its client has a live claim. A full
+    /// port closes unprotected connections first.
     pub fn protect_connection(&self) {
         if let Some(call) = &self.call {
             call.slot.protect();
@@ -287,8 +287,8 @@ impl CallInfo {
         added.map_err(|Full(limit)| limit.exceeded())
     }
 
-    /// Charges commands or renewed claims to the CPU budget of the client's address. A single item
-    /// is free, because its message was already charged.
+    /// Charges `items` commands or renewed claims to the work budget of the client's address. A
+    /// single item is free, because its message was already charged.
     pub fn add_work(&self, items: usize) {
         if let Some(call) = self.call.as_ref().filter(|_| items > 1) {
             call.slot.work().add(items * ITEM_WORK);

@@ -20,7 +20,8 @@ use crate::accept::work::{FREE_WORK, ROUND_WORK, frame_work};
 /// the client is alive. A client that begins with other bytes speaks HTTP/1.1.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// How many bytes are read at a time, beyond the current frame. This is enough for 40 calls.
+/// How many bytes one read may take beyond the end of the current frame. This is enough for 40
+/// calls.
 const READ_BYTES: usize = 640;
 const BURST_READ_BYTES: usize = 32;
 /// The read size for HTTP/1.1. It can be large, because HTTP/1.1 starts only one call at a time.
@@ -76,7 +77,7 @@ pub(crate) struct Connection {
 struct Input {
     /// The part of the [`PREFACE`] that has not arrived.
     preface: &'static [u8],
-    /// `None` for HTTP/1.1, whose calls count their work themselves.
+    /// The frame parser. `None` for HTTP/1.1, where work is charged per call.
     frames: Option<Http2Frames>,
     /// The estimated CPU cost of the input since the connection last yielded.
     work: usize,
@@ -84,7 +85,7 @@ struct Input {
     /// that a holder can send a large renewal.
     without_pause: usize,
     last_turn: Instant,
-    /// The memory of all DATA frames so far.
+    /// The total memory cost of all DATA frames received so far.
     data_bytes: usize,
     /// The peak memory of unread frames, including frames of finished calls. It stays charged,
     /// because HTTP/2 does not shrink its buffer. `None` on the peer port, which reads no messages
@@ -134,8 +135,8 @@ struct Probation {
     timer: Pin<Box<Sleep>>,
 }
 
-/// The time limit for the head of an HTTP/1.1 request, from its first byte. The library's own limit
-/// would also close idle connections, and so would break in-flight requests.
+/// The time limit for the head of an HTTP/1.1 request, from its first byte. hyper's own timeout
+/// would also close idle connections, and so break a request that a client is just sending.
 #[derive(Debug, Default)]
 struct HeadTimeout {
     has_begun: bool,
@@ -293,8 +294,8 @@ impl AsyncWrite for Connection {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // While a call is pending and the next request is buffered, HTTP/1.1 polls only for
-        // flushes.
+        // Checks for eviction here too, because HTTP/1.1 polls only for flushes while a call is
+        // pending and the next request is buffered.
         if self.input.frames.is_none() {
             self.check_slot(context)?;
         }

@@ -1,8 +1,8 @@
 //! Finds the boundaries of HTTP/2 frames and gRPC messages in a byte stream.
 //!
 //! The HTTP/2 library keeps each DATA frame until the service reads it, and does not report how
-//! many it keeps. A frame of one byte takes as much memory as 256 bytes. So the connection counts
-//! the frames that arrive, and each request body counts those that it reads.
+//! many it keeps. Even a frame of one byte takes about 256 bytes of memory. So the connection
+//! counts the frames that arrive, and each request body counts those that it reads.
 
 /// The memory of a buffered DATA frame, without its payload.
 const DATA_FRAME_BYTES: usize = 256;
@@ -18,7 +18,7 @@ pub(crate) fn data_frame_bytes(payload: usize) -> usize {
 pub(crate) struct Framing<const N: usize> {
     header: [u8; N],
     header_length: usize,
-    /// Bytes of the current payload that are still missing.
+    /// Number of payload bytes of the current frame that have not arrived yet.
     pub(crate) missing: usize,
     length: usize,
 }
@@ -51,7 +51,7 @@ impl<const N: usize> Framing<N> {
         }
     }
 
-    /// The bytes of the unfinished frame that have arrived.
+    /// Number of bytes received so far for the unfinished frame.
     pub(crate) fn partial_frame_bytes(&self) -> usize {
         match self.missing {
             0 => self.header_length,
@@ -84,7 +84,7 @@ pub(crate) struct FrameCounts {
     pub(crate) calls: usize,
     /// The total length of header frames. With HPACK, one byte can encode a whole header.
     pub(crate) header_bytes: usize,
-    /// The frames for which the library visits every open stream.
+    /// Number of frames that make `h2` iterate over all open streams: SETTINGS and GOAWAY.
     pub(crate) for_all_streams: usize,
     /// The memory of the DATA frames.
     pub(crate) data_bytes: usize,
@@ -97,7 +97,7 @@ impl Http2Frames {
         const SETTINGS: u8 = 4;
         const GOAWAY: u8 = 7;
         const CONTINUATION: u8 = 9;
-        /// The library refuses a longer frame.
+        /// `h2` refuses a longer frame.
         const PAYLOAD_MAX: usize = 16 << 10;
         let mut counts = FrameCounts::default();
         self.advance(data, |[a, b, c, kind, ..]| {

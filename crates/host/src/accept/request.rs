@@ -33,16 +33,16 @@ pub(crate) struct RequestBody<B> {
     /// Whether the body is one message without a gRPC prefix. It is buffered until it is complete.
     is_one_message: bool,
     idle_timeout: IdleTimeout,
-    /// The error that ends the body, after the complete messages that came in the same frame.
+    /// A deferred error. It is returned after the complete messages that arrived in the same frame.
     error: Option<Status>,
     received: usize,
-    /// The bytes since the last complete message was passed on.
+    /// Number of bytes received since the last complete message was passed to the service.
     undecoded: usize,
     /// The size of the decoder's buffer, which never shrinks. It is charged as stream overhead.
     buffer_bytes: usize,
     /// The tail of a unary request, held back until the body ends. Otherwise the service would hold
-    /// the decoded message in the meantime, which can be 40 times as large. `None` once data passes
-    /// straight through.
+    /// the decoded message while it waits, and a decoded message can be 40 times as large. `None`
+    /// once data passes straight through.
     withheld: Option<Vec<u8>>,
 }
 

@@ -42,7 +42,7 @@ use crate::tls::server::TlsServer;
 
 /// The maximum size of a request's headers. A few hundred bytes are typical.
 const HEADER_BYTES_MAX: u32 = 16 << 10;
-/// The memory overhead of an open call, and of each header excluding its content.
+/// The fixed memory overhead per open call, and per header.
 const CALL_BYTES: usize = 3 << 10;
 const HEADER_BYTES: usize = 128;
 /// The path prefix of health checks and reflection. The libraries that serve them do no memory
@@ -142,7 +142,7 @@ pub struct PortOptions {
     pub keepalive: Duration,
     /// A connection that does not answer a ping within this time is closed.
     pub keepalive_timeout: Duration,
-    /// Whether this port is only for cluster members. Then a connection is closed after five
+    /// Whether this port is only for cluster members. If so, a connection is closed after five
     /// seconds unless one of its calls was accepted or is still open.
     pub members_only: bool,
     /// The access file, which lists the bearer tokens. Without it, they are ignored.
@@ -200,7 +200,7 @@ pub fn serve(
     })
 }
 
-/// Applies the port's limit to new connections. Failed accepts are logged and skipped.
+/// Applies the port's connection limit to new connections. Failed accepts are logged and skipped.
 fn with_slots(
     connections: Incoming,
     options: &PortOptions,
@@ -295,7 +295,8 @@ fn parse_grpc_timeout(headers: &HeaderMap) -> Option<Duration> {
     unit.checked_mul(number.parse().ok()?)
 }
 
-/// gRPC needs HTTP/2. Over HTTP/1.1, a web page could reach the admin API.
+/// Only HTTP/2 requests count as gRPC, because a web page could otherwise reach the admin API over
+/// HTTP/1.1.
 fn is_grpc<B>(request: &Request<B>) -> bool {
     let content_type = request.headers().get(header::CONTENT_TYPE);
     let suffix = content_type.and_then(|it| it.as_bytes().strip_prefix(b"application/grpc"));

@@ -31,7 +31,7 @@ use crate::accept::work::{CallerWork, FreeItems, HTTP1_CALL_WORK, requeue};
 /// How long a client may pause within a message, or leave its responses unread.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The server delays large responses while a connection has more unread response bytes than this.
+/// While a connection's unread responses exceed this size, the server delays its large responses.
 const UNREAD_BYTES_MAX: usize = 4 << 20;
 
 /// After this many refused calls, the peer port closes a connection, unless an earlier call was
@@ -58,7 +58,8 @@ const FIRST_CALL_GRACE: Duration = Duration::from_secs(1);
 /// The sentinel byte count of a connection that was closed to free memory.
 const EVICTED: usize = usize::MAX;
 
-/// A memory limit was reached. The requester is itself the largest user, so nothing was evicted.
+/// A memory limit was reached. Nothing was evicted, because the requester itself uses the most
+/// memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Full(pub(crate) &'static Limit);
 
@@ -110,8 +111,7 @@ pub(crate) struct ConnectionSlot {
     pub(crate) consumed: AtomicUsize,
     /// The part of `held` that belongs to unread responses.
     unread: AtomicUsize,
-    /// Notified when the client has read something while more than [`UNREAD_BYTES_MAX`] were
-    /// unread.
+    /// Notified when the client reads while its unread responses exceed [`UNREAD_BYTES_MAX`].
     has_been_read: Notify,
     /// Held by the one call that waits for `has_been_read`, while others queue for this lock.
     first_to_answer: tokio::sync::Mutex<()>,
@@ -128,7 +128,7 @@ pub(crate) struct ConnectionSlot {
     /// True after the connection's turn to read, until all tasks that were ready at that moment
     /// have run.
     has_read: AtomicBool,
-    /// Calls that were refused before any was accepted.
+    /// Number of calls that were refused before the first accepted call.
     refusals: AtomicUsize,
 }
 
@@ -174,10 +174,11 @@ impl SlotTable {
         slot
     }
 
-    /// Closes the largest connections until the caller of `asking` and the port are within
-    /// their limits. `Full` if `asking` itself is the largest connection.
+    /// Closes the largest connections until the caller of `asking` and the port are within their
+    /// limits. Returns `Full` if `asking` itself is the largest connection.
     ///
-    /// Frees 1/64 of the port's memory at a time, because each search visits all connections.
+    /// Frees 1/64 of the port's memory limit at a time, because each search for victims scans all
+    /// connections.
     fn close_largest(&self, asking: &ConnectionSlot) -> Result<(), Full> {
         loop {
             let only_of = match asking.caller.bytes() > CALLER_BYTES.value {
@@ -486,8 +487,8 @@ impl ConnectionSlot {
         open.max_by_key(|call| size(&***call)).cloned()
     }
 
-    /// Ends the largest calls until the connection is within its limit. `Full` if no call holds
-    /// more than `asking` bytes.
+    /// Ends the largest calls until the connection is within its limit. Returns `Full` if no call
+    /// holds more than `asking` bytes.
     fn end_largest(&self, asking: usize) -> Result<(), Full> {
         while self.bytes() > CONNECTION_BYTES.value {
             match self.largest_call(|call| call.bytes()).filter(|largest| largest.bytes() > asking)

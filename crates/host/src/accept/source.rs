@@ -37,8 +37,8 @@ pub(crate) struct ConnectionInfo {
     pub(crate) principal: Arc<OnceLock<Principal>>,
 }
 
-/// The source of a new connection from `address`. Each port counts its own connections, because the
-/// numbers reach the replicated state, and a simulation must be deterministic.
+/// The source of a new connection from `address`. Connection numbers are stored in the replicated
+/// state. So each port numbers its own connections, to keep simulations deterministic.
 pub(crate) fn new_connection_source(address: Option<IpAddr>, accepted_before: usize) -> Source {
     let caller = address.map_or(Caller::NODE, Caller::from);
     Source { caller, connection: accepted_before as u64 + 1 }

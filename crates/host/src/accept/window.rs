@@ -19,16 +19,16 @@
 //! Out of scope: windows that adapt to the network path, because the overhead limit would change
 //! with them.
 
-/// The unread bytes that one stream may have: the initial window of RFC 9113. With it, a megabyte
-/// takes 17 round trips at most.
+/// The flow-control window of a stream: the default of RFC 9113. With it, a megabyte takes 17 round
+/// trips at most.
 pub const STREAM_WINDOW_BYTES: u32 = 65_535;
 
 /// The stream window on the peer port. It is larger, because a leader can send only one window of
 /// entries or of a snapshot in each round trip.
 pub(crate) const MEMBER_WINDOW_BYTES: u32 = 1 << 20;
 
-/// The unread bytes that one connection may have. This is enough for the overhead limit of `h2`
-/// when the windows of `FULL_WINDOW_STREAMS_MAX` streams are full of the smallest messages.
+/// The flow-control window of a connection. With this size, `FULL_WINDOW_STREAMS_MAX` streams can
+/// fill their windows with the smallest messages without exceeding the overhead limit of `h2`.
 pub const CONNECTION_WINDOW_BYTES: u32 = 2 * FULL_WINDOW_STREAMS_MAX * STREAM_OVERHEAD_BYTES;
 
 /// How many streams of one connection may have full windows at the same time.

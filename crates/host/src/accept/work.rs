@@ -22,8 +22,9 @@ const FRAME_WORK: usize = 64;
 const HEADER_BYTE_WORK: usize = 4;
 /// The work for one command of a session or one claim of a renewal.
 pub(crate) const ITEM_WORK: usize = CALL_WORK / 4;
-/// Iterating over all streams costs one unit of work per this many bytes of stream memory. Counting
-/// calls would underestimate it, because HTTP/2 keeps a stream until its response has been read.
+/// Iterating over all streams costs one unit of work per this many bytes of stream memory. The
+/// number of open calls would underestimate the cost, because HTTP/2 keeps a stream until its
+/// response has been read.
 const BYTES_PER_VISIT_WORK: usize = 512;
 pub(crate) const DECODED_BYTES_PER_WORK: usize = 4;
 
@@ -32,12 +33,12 @@ pub(crate) const ROUND_WORK: usize = 32 * CALL_WORK;
 /// The work that all connections of a caller may cause before other tasks run. Above it, the caller
 /// is *bursting*.
 pub(crate) const BURST_WORK: usize = 512 * CALL_WORK;
-/// A connection's unthrottled work per second, so that a client that only renews is not delayed by
-/// other connections from its address. It is also the per-round budget while the caller is
-/// bursting.
+/// The work per second that a connection may cause without being throttled. So other connections
+/// from the same address cannot delay a client that only renews. This is also a connection's budget
+/// per round while its caller is bursting.
 pub(crate) const FREE_WORK: usize = 4 * CALL_WORK;
-/// The bytes that a call may decode for free. Further bytes are charged to its caller as work,
-/// because a client could save up hundreds of messages and complete them all at once.
+/// Decoding up to this many bytes at once is free. Larger input is charged to the caller as work,
+/// because a client could leave hundreds of messages unfinished and then complete them all at once.
 pub(crate) const FREE_DECODE_BYTES: usize = 1 << 10;
 
 /// The work for HTTP/2 frames excluding their payload, on a connection that uses `memory` bytes.
@@ -77,8 +78,8 @@ impl CallerWork {
         self.recent.load(Ordering::Relaxed) > BURST_WORK
     }
 
-    /// Lets other tasks run `rounds` times. The connections of a caller wait one after another,
-    /// because a flood would otherwise fill the queue of ready tasks for seconds.
+    /// Lets other tasks run `rounds` times. Only one connection of a caller counts down its rounds
+    /// at a time, because a flood would otherwise fill the run queue for seconds.
     pub(crate) async fn wait_rounds(&self, rounds: usize, is_protected: bool) {
         if rounds > 0 {
             let _alone = self.waiting[usize::from(is_protected)].lock().await;

@@ -1,7 +1,7 @@
 //! Settings from the environment: `LEASEHOLD__TIMING__HEARTBEAT` sets `heartbeat` in `[timing]`.
 //!
 //! The separator has two underscores, because keys contain single ones, and because Kubernetes sets
-//! `LEASEHOLD_PORT` for a Service with this name. A misspelling such as `LEASEHOLD_ACCESS` is an
+//! `LEASEHOLD_PORT` for a Service named `leasehold`. A misspelling such as `LEASEHOLD_ACCESS` is an
 //! error, because the daemon would otherwise run without the protection that its operator expects.
 
 use std::ffi::OsStr;
@@ -48,8 +48,8 @@ pub fn is_leasehold_variable(name: &OsStr) -> bool {
     name.to_string_lossy().to_uppercase().starts_with("LEASEHOLD")
 }
 
-/// Whether a variable is meant as a setting of `Raw`: it has two underscores, begins with a key or
-/// a section, or has a word of [`SECURITY_WORDS`].
+/// Whether a variable is meant as a setting of `Raw`: it contains `__`, begins with a key or a
+/// section, or has a word of [`SECURITY_WORDS`].
 pub(super) fn is_setting<Raw: DeserializeOwned>(name: &str) -> bool {
     let name = name.to_lowercase().replace(['-', '.'], "_");
     let rest = name.trim_start_matches("leasehold").trim_start_matches('_');
@@ -73,7 +73,8 @@ pub(super) fn lacks_client_ca(config: &Table) -> bool {
     has("certificate") && !has("ca") && !has("certificate_needed") && !config.contains_key("access")
 }
 
-/// The keys and sections of a config. serde exposes them only to a deserializer.
+/// The keys and sections of a config. Uses a dummy deserializer, because serde exposes field names
+/// in no other way.
 fn keys<Raw: DeserializeOwned>() -> &'static [&'static str] {
     struct Keys<'a>(&'a mut &'static [&'static str]);
 
@@ -126,7 +127,7 @@ pub(super) fn set<Raw: DeserializeOwned>(
     if is_section || variable_name(&key) != name {
         return Err(BadVariable::Name);
     }
-    // A value from a file often ends with a newline.
+    // Trimmed, because a value that was read from a file often ends with a newline.
     let text = text.to_str().ok_or(BadVariable::NotText)?.trim();
     // Tries a string first, because `LEASEHOLD__NAME=7` is a name and not a number.
     let value = try_alone(text.into()).or_else(|error| {

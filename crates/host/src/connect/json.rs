@@ -122,12 +122,12 @@ fn print(descriptor: MessageDescriptor, message: Bytes) -> Result<Bytes, String>
     let message = DynamicMessage::decode(descriptor, message).map_err(|it| it.to_string())?;
     serde_json::to_writer(&mut json, &message).map_err(|error| error.to_string())?;
     json.push(b'\n');
-    // The memory limits count the length, not the capacity.
+    // Frees spare capacity, because the memory limits count only the length.
     json.shrink_to_fit();
     Ok(json.into())
 }
 
-/// A validation pass over any JSON. It refuses harmful input that the library would accept: too
+/// A validation pass over any JSON. It refuses harmful input that `prost-reflect` would accept: too
 /// many values, duplicate fields, and numbers that lose precision.
 struct StrictVisitor<'a> {
     values: &'a mut usize,

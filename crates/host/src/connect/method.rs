@@ -6,7 +6,7 @@ use leasehold_api::DESCRIPTORS;
 use prost_reflect::{DescriptorPool, MethodDescriptor};
 
 /// The path of each method, and an example request for error messages. No example has a real
-/// request id, because clients that copy one would all hold the same lease.
+/// request id, because all clients that copied it would hold the same lease.
 const EXAMPLES: &[(&str, &str)] = &[
     (
         "/leasehold.lease.v1.LeaseService/Acquire",

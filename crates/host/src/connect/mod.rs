@@ -1,4 +1,5 @@
-//! HTTP/JSON by the [Connect protocol](https://connectrpc.com/docs/protocol).
+//! The HTTP/JSON gateway, which implements the [Connect
+//! protocol](https://connectrpc.com/docs/protocol).
 //!
 //! The gateway turns each request into a gRPC call of the same port, and converts the response
 //! back. So permissions, limits, audit and metrics work exactly as for gRPC.
@@ -103,7 +104,7 @@ impl Connect {
             let why = format!("the request is a {:.20}, but must be a POST", head.method.as_str());
             return refuse(StatusCode::METHOD_NOT_ALLOWED, why);
         }
-        // Browsers send this header with each POST. The lack of CORS headers would not stop a page
+        // Refuses browsers, which send `Origin` with each POST. CORS alone would not stop a page
         // whose hostname resolves to this server (DNS rebinding).
         if headers.contains_key(header::ORIGIN) {
             let why = "the request has the header Origin, but web pages may not call this port";
@@ -160,7 +161,7 @@ impl Connect {
         let mut messages = Messages::new(answer.into_body());
         if call.method.calls == CallKind::Unary {
             let message = messages.next().await?;
-            // The status follows the message.
+            // Reads on to check the gRPC status, which follows the message.
             messages.next().await?;
             drop(messages);
             let (_, message) =

@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 use crate::config::listen_address;
 use crate::security::PortSecurity;
 
-/// Each prefix costs about 40 time series.
+/// Limit on the configured prefixes, because each one adds about 40 time series.
 const PREFIXES_MAX: usize = 32;
-/// The label of resources that have none of the prefixes.
+/// The label value for resources that match no configured prefix.
 const OTHER: &str = "other";
 
 /// The section `[http]`.

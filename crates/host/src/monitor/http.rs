@@ -102,7 +102,8 @@ async fn answer(
 }
 
 impl Monitor {
-    /// Ignores the quorum and the database, because restarting the daemon would not fix them.
+    /// Does not check the quorum or the database, because restarting the daemon would not fix their
+    /// failures.
     fn check_live(&self) -> Result<(), String> {
         let threads = self.threads.lock();
         let stuck = threads.iter().find(|(_, ticked)| ticked.elapsed() >= LIVENESS_TIMEOUT);

@@ -84,7 +84,7 @@ pub enum MonitorError {
     Thread(#[from] std::io::Error),
 }
 
-/// A port, its limit of connections if it serves clients, and the host that it advertises.
+/// A port's status, its connection limit (client ports only), and its advertised host.
 type WatchedPort = (Arc<PortStatus>, Option<Limit>, Option<String>);
 
 /// The metrics and the probes of one daemon. Dropping it closes the HTTP port.
@@ -159,8 +159,8 @@ impl Monitor {
         Ok(())
     }
 
-    /// Reports the certificates of a port. Pass `connections_max` for the client port, so that its
-    /// connections and its refused bearer tokens are counted, too.
+    /// Reports the certificates of a port. For the client port, pass `connections_max`: the monitor
+    /// then also counts its connections and its refused bearer tokens.
     pub fn watch_port(
         self: &Arc<Self>,
         port: &Incoming,

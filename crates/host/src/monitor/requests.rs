@@ -42,7 +42,8 @@ struct Problems {
 }
 
 impl Requests {
-    /// All counters start at 0, because Prometheus sees no increase in a series that is new.
+    /// Creates all counters in advance with the value 0, because Prometheus would miss the first
+    /// increase of a new series.
     pub(super) fn new(kind: DaemonKind) -> Self {
         let limits = match kind {
             DaemonKind::Node => {

@@ -22,7 +22,7 @@ const SAMPLES_MAX: usize = 1_024;
 /// A histogram of durations. Clones share it.
 ///
 /// The Prometheus library's histogram takes a lock and 100 instructions per sample, which is too
-/// much for the four samples of each acquire and release (`tests/cost/README.md`).
+/// slow, because an acquire and its release record four samples (`tests/cost/README.md`).
 #[derive(Clone, Debug)]
 pub struct Histogram(Arc<Buckets>);
 
@@ -69,7 +69,7 @@ impl EncodeMetric for Histogram {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
         let (Buckets { bounds, counts, sum_us }, seconds) = (&*self.0, |us| us as f64 / 1e6);
         let counts = counts.iter().map(|count| count.load(Ordering::Relaxed));
-        // The library writes the largest number as `+Inf`.
+        // The Prometheus library encodes `f64::MAX` as `+Inf`.
         let buckets: Vec<_> =
             bounds.map(seconds).into_iter().chain([f64::MAX]).zip(counts).collect();
         let (sum, count) = (sum_us.load(Ordering::Relaxed), buckets.iter().map(|it| it.1).sum());
@@ -124,7 +124,7 @@ impl Timer {
 /// The metrics of one response to `/metrics`.
 ///
 /// A name gets the prefix `leasehold_`, unless it begins with `process_`. The name of a counter
-/// gets the suffix `_total`. Each series has one value for each of the `labels`.
+/// gets the suffix `_total`. Each series has one label value for each name in `labels`.
 #[derive(Debug, Default)]
 pub struct Scrape(Registry);
 

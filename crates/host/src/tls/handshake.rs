@@ -21,12 +21,12 @@ const NEEDS_TLS: &[u8] = b"HTTP/1.1 401 Unauthorized\r\ncontent-type: applicatio
     connection: close\r\n\r\n\
     {\"code\":\"unauthenticated\",\"message\":\"this port needs TLS: use https://\"}\n";
 
-/// How many bytes a client may send in its handshake. Certificates have a few thousand. Without
-/// this limit, many connections with unfinished handshakes would take much memory.
+/// How many bytes a client may send in its handshake. Certificates have a few thousand bytes.
+/// Without this limit, many connections with unfinished handshakes would take much memory.
 const HANDSHAKE_BYTES_MAX: u64 = 16 << 10;
 
-/// Performs the handshake and sets `principal`, unless client and server both use plain text.
-/// Writes a refusal to the audit log.
+/// Performs the handshake and sets `principal`. Skips both for a plaintext client, if the port
+/// allows plaintext. Writes a refusal to the audit log.
 pub(crate) async fn handshake(
     mut stream: TcpStream,
     server: TlsServer,
@@ -47,7 +47,8 @@ pub(crate) async fn handshake(
         let refusal = refuse(io::Error::other("the client sent HTTP without TLS"));
         stream.write_all(NEEDS_TLS).await?;
         stream.shutdown().await?;
-        // Closing a socket with unread data resets the connection, which can discard the response.
+        // Drains the input, because closing a socket with unread data resets the connection, which
+        // can discard the response.
         copy(&mut stream.take(HANDSHAKE_BYTES_MAX), &mut sink()).await?;
         return Err(refusal);
     }

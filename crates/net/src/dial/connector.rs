@@ -158,7 +158,8 @@ fn connect(
     endpoint: Endpoint,
     tls: Option<TlsClient>,
 ) -> BoxFuture<'static, Result<tonic::transport::Channel, ChannelError>> {
-    // Inside the async block, Rust 1.90 cannot prove that tonic's future is `Send`.
+    // A separate function, because inside the async block Rust 1.90 cannot prove that tonic's
+    // future is `Send`.
     fn boxed(
         endpoint: &Endpoint,
         dial: DialService,
@@ -186,8 +187,8 @@ fn prepare_dialer(endpoint: Endpoint, tls: Option<TlsClient>) -> (Endpoint, Dial
     (endpoint, BoxService::new(service))
 }
 
-/// Connects over TLS. Certificates and bearer tokens are reloaded when their files change, for new
-/// connections and new requests.
+/// Connects over TLS. Certificates and bearer tokens are reloaded when their files change. New
+/// connections use the new certificates, and new requests use the new token.
 #[derive(Clone, Debug)]
 pub struct TlsConnector {
     tls: TlsClient,

@@ -28,8 +28,8 @@ const NAMES_MAX: usize = 1_024;
 /// Maximum number of addresses per name.
 const ADDRESSES_MAX: usize = 32;
 
-/// The cache of one process. A forked child needs its own, because it inherits neither the lookup
-/// threads nor a thread that holds the lock.
+/// The cache of one process. A forked child needs its own, because it inherits no threads: running
+/// lookups would never finish, and a held lock would never be released.
 #[derive(Default)]
 struct Cache {
     pid: u32,
@@ -156,7 +156,8 @@ impl State {
     fn describe_slowness(&self, host: &str) -> Option<String> {
         let running = self.running_since.map(|since| ("is still running after", since.elapsed()));
         let mut times = [running, self.last.map(|(_, took)| ("took", took))];
-        // If addresses are cached, connections do not wait for the running lookup.
+        // If addresses are cached, prefer the last lookup, because connections do not wait for the
+        // running one.
         times.rotate_left(usize::from(!self.known.is_empty()));
         let (how, time) = times.into_iter().flatten().find(|(_, time)| *time >= SLOW_LOOKUP)?;
         Some(format!("the DNS lookup of {host} {how} {time:.1?}; check the name servers"))
@@ -190,7 +191,7 @@ pub(crate) async fn addresses(address: Address) -> Vec<Address> {
     }
 }
 
-/// Describes the lookup of this address, with its duration, if it is or was slow.
+/// Describes the DNS lookup of this address, with its duration, if it is or was slow.
 pub fn describe_slow_lookup(address: &Address) -> Option<String> {
     let names = Cache::of_process(process::id()).names.lock();
     names.get(address.host())?.0.borrow().describe_slowness(address.host())

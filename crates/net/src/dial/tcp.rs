@@ -1,4 +1,4 @@
-//! Opens the byte stream of a connection: the lookup, TCP, and optionally TLS.
+//! Opens the byte stream of a connection: the DNS lookup, TCP, and optionally TLS.
 //!
 //! The addresses of a name are tried as in RFC 8305 ("happy eyeballs"): if an attempt is slow, the
 //! next one starts concurrently.

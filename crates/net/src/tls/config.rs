@@ -62,7 +62,7 @@ pub struct LoadedTls<T> {
     pub certificates: CertificatesInUse,
 }
 
-/// The certificates of one side, with the paths of their files.
+/// The certificates of a client or server, with the paths of their files.
 #[derive(Clone, Debug, Default)]
 pub struct CertificatesInUse {
     /// The chain that this side presents.

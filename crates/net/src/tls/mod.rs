@@ -1,4 +1,4 @@
-//! TLS: the files of both sides, and the client's settings.
+//! TLS: the certificate files of clients and servers, and the client's settings.
 
 pub(crate) mod config;
 pub(crate) mod dates;

@@ -1,9 +1,9 @@
 //! All timeouts and intervals of a node.
 //!
-//! [`Timing::new`] derives most of them from three: the heartbeat interval and the two election
-//! bounds. These are base values for fast machines. The node adds a multiple of the latency that it
-//! measures, so slow disks and links need no other settings. No timeout decides whether a lease has
-//! ended, because leases end by lease time.
+//! [`Timing::new`] derives most of them from three values: `heartbeat`, `election_min` and
+//! `election_max`. These are base values for fast machines. The node adds a multiple of the latency
+//! that it measures, so slow disks and links need no other settings. No timeout decides whether a
+//! lease has ended, because leases end by lease time.
 //!
 //! `stamp_interval_ms` is a replicated setting, so that every leader uses the same value.
 
@@ -24,7 +24,7 @@ pub struct Timing {
     /// suspects its leader. So replacing an unresponsive leader takes `election_max`, plus the
     /// random delay, plus two round trips.
     pub election_max: Duration,
-    /// Interval between two probes, with which a node measures the link to another member.
+    /// Interval between probes. A probe is a call that measures the link to another member.
     pub probe: Duration,
     /// Timeout for connecting to a peer.
     pub connect: Duration,
@@ -56,7 +56,7 @@ pub struct Timing {
     pub replace_emptied: Duration,
 }
 
-/// The longest sleep of the proposer and of the observer while nothing happens.
+/// The maximum time that the proposer and observer tasks sleep while they are idle.
 pub(crate) const IDLE_MAX: Duration = Duration::from_millis(100);
 
 impl Timing {
@@ -93,8 +93,9 @@ impl Timing {
         self.election_max + latency * 2
     }
 
-    /// [`Timing::quorum_timeout`] adjusted for the majority's latency. The leader then stops
-    /// sending for the same time, which is long enough for its followers to begin an election.
+    /// [`Timing::quorum_timeout`] adjusted for the majority's latency. After this timeout, the
+    /// leader stops sending for the same duration, which is long enough for its followers to begin
+    /// an election.
     pub(crate) fn quorum_timeout_at(&self, latency: Duration) -> Duration {
         self.quorum_timeout + latency * 4
     }

@@ -1,12 +1,13 @@
 //! Notices that the leader's process has died, without waiting for a timeout.
 //!
 //! When a process dies, the OS closes its connections, and refuses new ones. A follower suspects
-//! its leader only if it sees both, because a proxy can close a connection to a healthy leader.
+//! its leader only if it sees both symptoms, because a proxy can close a connection to a healthy
+//! leader.
 //!
 //! A firewall can cause the same symptoms. The follower's pre-vote then fails, because the other
 //! nodes still trust the leader. A refused connection counts as evidence only shortly after the old
-//! connection closed. So this follower soon trusts the heartbeats again, and does not support the
-//! pre-votes of others.
+//! connection closed. So this follower soon trusts the leader's heartbeats again, and then refuses
+//! the pre-votes of other nodes.
 
 use std::future::pending;
 
@@ -36,9 +37,9 @@ pub(super) async fn run<RT: AsyncRuntime>(replica: &Replica<RT>, refusals: &Noti
     }
 }
 
-/// Notifies `refusals` of every refused connection. One notification is not enough: the first
-/// pre-vote may come before another follower has noticed the crash, and late appends can make the
-/// dead leader look alive again.
+/// Notifies `refusals` of every refused connection shortly after the old connection closed. One
+/// notification is not enough: the first pre-vote may come before another follower has noticed the
+/// crash, and late appends can make the dead leader look alive again.
 async fn watch<RT: AsyncRuntime>(
     replica: &Replica<RT>,
     leader: Option<&MemberRecord>,
@@ -56,7 +57,7 @@ async fn watch<RT: AsyncRuntime>(
             continue;
         };
         if let PeerFault::NoAnswer { .. } = fault {
-            // The connection may have closed during the first call.
+            // No response may mean that the connection closed during the first call.
             closed_at.get_or_insert_with(RT::Instant::now);
         }
         let moment = timing.election_min + latencies.majority();

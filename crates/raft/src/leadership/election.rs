@@ -1,9 +1,9 @@
 //! Starts elections, and decides how to respond to other candidates.
 //!
-//! The consensus library counts the votes, but its timers are off, because they cannot adapt to the
-//! measured latencies. An election begins with a pre-vote (Ongaro, PhD thesis, 9.6), so that a node
-//! that cannot win does not depose a leader. Three rules let elections succeed even with slow disks
-//! and links:
+//! Openraft counts the votes, but its election timers are disabled, because they cannot adapt to
+//! the measured latencies. An election begins with a pre-vote (Ongaro, PhD thesis, 9.6), so that a
+//! node that cannot win does not depose a leader. Three rules let elections succeed even with slow
+//! disks and links:
 //!
 //! * A new pre-vote round does not cancel earlier rounds, so late responses can still form a
 //!   majority.
@@ -54,12 +54,13 @@ struct Candidacy<I> {
     phase: Phase,
     /// The time in this phase, or since the last round of pre-votes.
     since: LastContactTimer<I>,
-    /// Whether this node has yielded since it last was a candidate or had a leader.
+    /// Whether this node has yielded to another candidate. Reset when this node becomes a candidate
+    /// or has a leader.
     has_yielded: bool,
     /// The last term whose leader this node knows.
     decided_term: u64,
-    /// A node that has just started refuses pre-votes, because the leader's first heartbeat may be
-    /// on its way. That ends early if the node sees the leader crash.
+    /// After a start, the node refuses pre-votes until this instant, because the leader's first
+    /// heartbeat may be on its way. This period ends early if the node sees the leader crash.
     abstains_until: I,
 }
 
@@ -160,13 +161,14 @@ impl<RT: AsyncRuntime> Elections<RT> {
         let latency =
             self.replica.latencies.majority().max(self.replica.latencies.max_sync_latency());
         let election = self.replica.timing.election_min + latency * LATENCIES_PER_ELECTION;
-        // A node with a lower priority would have to transfer leadership, so it lets the others
-        // campaign first.
+        // A node with a lower priority would have to transfer leadership after winning, so it lets
+        // the others campaign first.
         let is_first = self.replica.latencies.own_priority() == Priority::HIGH;
         let delay = if is_first { delay } else { (delay + election) * 2 };
         let vote = self.replica.leader_view.metrics.borrow_watched().vote;
         let mut candidacy = self.candidacy.lock();
-        // Reset as soon as an election has a winner, because the new leader may crash right away.
+        // Reset the phase as soon as an election has a winner, because the new leader may crash
+        // right away.
         if vote.committed && vote.leader_id.term > candidacy.decided_term {
             (candidacy.decided_term, candidacy.has_yielded) = (vote.leader_id.term, false);
             candidacy.enter(Phase::Waiting);
@@ -239,9 +241,9 @@ impl<RT: AsyncRuntime> Elections<RT> {
         VoteResponse::new(now.vote, last, grants)
     }
 
-    /// Prepares a vote request for the consensus library. The library's leader lease is configured
-    /// never to expire, so it grants votes only for a leadership transfer. If this node has no live
-    /// leader, the request is therefore marked as a transfer.
+    /// Prepares a vote request for openraft. Its leader lease is configured never to expire, so
+    /// openraft grants votes only for a leadership transfer. If this node has no live leader, the
+    /// request is therefore marked as a transfer.
     pub(crate) fn admit_vote(&self, request: &mut VoteRequest<RT>, is_transfer: bool) {
         if is_transfer || !self.has_leader() {
             let own_vote = self.replica.leader_view.metrics.borrow_watched().vote;

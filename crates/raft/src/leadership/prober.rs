@@ -1,10 +1,10 @@
 //! The prober task: calls every other member at intervals, and measures the round trips.
 //!
 //! Heartbeats go only from the leader to its followers. The probes add the other directions. They
-//! measure every link, keep the connections open that a failover needs, and show which members can
-//! reach each other. A leader that the majority cannot call gets no forwarded requests, so it
-//! transfers leadership to a member that is better connected. A leader whose disk hangs also
-//! transfers leadership.
+//! measure every link, keep connections open for a failover, and show which members can reach each
+//! other. A leader that the majority cannot call gets no forwarded requests, so it transfers
+//! leadership to a member that is better connected. A leader whose disk hangs also transfers
+//! leadership.
 
 use std::sync::Arc;
 
@@ -61,16 +61,15 @@ pub(crate) async fn run<RT: AsyncRuntime>(replica: Arc<Replica<RT>>, sealer: Arc
     }
 }
 
-/// Opens the connections that a new leader and its followers need, because that takes several round
-/// trips.
+/// Opens the connections for a failover in advance, because connecting takes several round trips.
 async fn warm_up<RT: AsyncRuntime>(replica: &Replica<RT>, peer: Member) {
     let call = |lane| replica.introduce_to(&peer, lane);
     // Errors are ignored, because the probes already report unreachable peers.
     let _ = tokio::join!(call(Lane::Log), call(Lane::Forward));
 }
 
-/// Measures an idle disk again after a slow write. A node without a leader writes nothing else, so
-/// its election would wait as if the disk were still slow.
+/// Measures the latency of an idle disk again after a slow write. A node without a leader writes
+/// nothing else, so the stale measurement would otherwise delay its election.
 async fn probe_disk<RT: AsyncRuntime>(replica: &Replica<RT>, sealer: &Sealer<RT>) {
     if replica.latencies.syncs.needs_probe(replica.timing.election_max)
         && let Err(error) = sealer.seal().await
@@ -81,8 +80,8 @@ async fn probe_disk<RT: AsyncRuntime>(replica: &Replica<RT>, sealer: &Sealer<RT>
 
 async fn probe<RT: AsyncRuntime>(replica: &Replica<RT>, peer: Member) {
     let (id, sent) = (peer.node_id(), RT::Instant::now());
-    // The leader is probed on the connection that forwarded requests use, because clients depend on
-    // that connection.
+    // The leader is probed on the connection for forwarded requests, because clients depend on that
+    // connection.
     let lane = match replica.leader_view.now() {
         LeaderView::Following { leader } if leader.node_id() == id => Lane::Forward,
         _ => Lane::Urgent,

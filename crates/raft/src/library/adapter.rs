@@ -1,4 +1,4 @@
-//! Type-erased access to the tasks and timers of the consensus library's runtime.
+//! Type-erased access to the tasks and timers of openraft's runtime.
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -6,7 +6,7 @@ use leasehold_net::Runtime;
 use openraft_rt::{AsyncRuntime, Instant as _};
 use tokio::time::Instant;
 
-/// `RT` as a [`Runtime`].
+/// Implements [`Runtime`] for the openraft runtime `RT`.
 #[derive(Debug)]
 pub(crate) struct Adapter<RT: AsyncRuntime> {
     /// The same instant on both clocks, for converting between them.

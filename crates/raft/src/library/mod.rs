@@ -1,4 +1,4 @@
-//! The types, messages and runtime that the consensus library, openraft, works with.
+//! The types, messages and runtime that openraft works with.
 
 pub(crate) mod adapter;
 pub(crate) mod types;

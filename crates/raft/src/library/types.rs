@@ -1,5 +1,5 @@
-//! The types that the consensus library works with. There is one leader per term, as in Raft
-//! (Ongaro and Ousterhout, 2014), so the term alone identifies a leadership.
+//! The types that openraft works with. There is one leader per term, as in Raft (Ongaro and
+//! Ousterhout, 2014), so the term alone identifies a leadership.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,7 +18,7 @@ use openraft_rt::AsyncRuntime;
 use crate::config::Member;
 use crate::secret::ClusterSecret;
 
-/// The consensus library's type configuration, for the runtime `RT`.
+/// Openraft's type configuration, for the runtime `RT`.
 pub(crate) type Types<RT> = TypeConfig<PhantomData<fn() -> RT>>;
 
 /// The parameter is a `PhantomData`, because runtimes do not implement the derived traits.
@@ -88,7 +88,7 @@ impl ClusterKey {
 }
 
 /// A member in the replicated list. Every record also contains the cluster's key and its
-/// [`leavers`], because the library's list has no other place for them.
+/// [`leavers`], because openraft's membership type has no other place for them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MemberRecord {
     pub(crate) member: Member,
@@ -103,7 +103,7 @@ pub(crate) fn is_majority(members: &Membership, agrees: impl Fn(NodeId) -> bool)
     sets.iter().all(|set| set.iter().filter(|id| agrees(**id)).count() > set.len() / 2)
 }
 
-/// The most recent nodes whose removal was started, oldest first. The removal is complete once the
+/// The nodes whose removal was started most recently, oldest first. A removal is complete once the
 /// node is no longer a member.
 pub(crate) fn leavers(members: &Membership) -> Arc<[Member]> {
     members.nodes().next().map(|(_, record)| record.leavers.clone()).unwrap_or_default()
@@ -145,13 +145,13 @@ impl LogData {
         Self { bytes }
     }
 
-    /// Encodes a batch. The bytes are copied, because the log would otherwise retain the spare
-    /// capacity.
+    /// Encodes a batch. The bytes are copied, because the log would otherwise retain the buffer's
+    /// spare capacity.
     pub(crate) fn from_batch(batch: &Batch) -> Self {
         Self::new(Bytes::copy_from_slice(&batch.encode()))
     }
 
-    /// Checks that the bytes are a batch. They are copied, because a slice would keep the
+    /// Checks that the bytes are a valid batch. They are copied, because a slice would keep the
     /// connection's whole receive buffer alive.
     pub(crate) fn checked(bytes: &[u8]) -> Result<Self, DecodeError> {
         Batch::check(bytes)?;

@@ -1,4 +1,4 @@
-//! Converts between the types of the consensus library and the messages of `peer.proto`.
+//! Converts between the types of openraft and the messages of `peer.proto`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

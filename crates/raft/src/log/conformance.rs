@@ -1,4 +1,4 @@
-//! Runs the consensus library's own tests for log storage, on a real disk and on the simulated one.
+//! Runs openraft's own tests for log storage, on a real disk and on the simulated one.
 
 use std::sync::Arc;
 
@@ -38,7 +38,7 @@ fn build_on(disk: Arc<dyn Disk>, execution: Execution) -> (Store, Machine) {
     (store, machine.expect("an empty disk"))
 }
 
-/// The library's tests need a default value for a member.
+/// Openraft's tests need a default value for a member.
 impl Default for MemberRecord {
     fn default() -> Self {
         Self::example(1)
@@ -65,8 +65,8 @@ impl StoreBuilder<Types<TokioRuntime>, Store, Machine, tempfile::TempDir> for Re
     }
 }
 
-/// Runs the library's test suite, except the snapshot transfer test. That test gives all members
-/// the same disk id, which this crate refuses. `tests/all/snapshots.rs` covers snapshot transfer.
+/// Runs openraft's test suite, except the snapshot transfer test. That test gives all members the
+/// same disk id, which this crate refuses. `tests/all/snapshots.rs` covers snapshot transfer.
 fn conforms<G: Send + Sync>(builder: impl StoreBuilder<Types<TokioRuntime>, Store, Machine, G>) {
     let last = TokioRuntime::run(async { Suite::test_all(builder).await });
     let last = last.expect_err("the members of the last test have one disk");

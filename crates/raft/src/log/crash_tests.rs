@@ -22,7 +22,7 @@ use crate::library::types::{Entry, LogData, LogId, Vote};
 /// Runs in virtual time. So the same records always form one group, even on a busy machine.
 type Store = LogStore<SimRuntime>;
 
-/// One call of the consensus library. Each must return before the next is made.
+/// One call from openraft to the log. Each call must return before the next is made.
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Vote(u64),
@@ -199,7 +199,7 @@ fn a_vote_survives_the_removal_of_its_log_segment() {
     });
 }
 
-/// A reference model of the log. It generates random steps that the consensus library could take.
+/// A reference model of the log. It generates random steps that openraft could take.
 #[derive(Default)]
 struct Model {
     random: u64,
@@ -225,8 +225,8 @@ impl Model {
         count.checked_sub(1).map(|index| log_id(self.terms[index as usize], index))
     }
 
-    /// Generates one step. Kinds below 4 are durable when they return, and so is every step before
-    /// them.
+    /// Generates one step. If `kind` is below 4, the step and all earlier steps are durable when it
+    /// returns.
     fn step(&mut self, kind: u64) -> Step {
         let length = self.terms.len() as u64;
         let last = |model: &Self, count: u64| (model.terms[count as usize - 1], count - 1);

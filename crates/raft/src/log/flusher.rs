@@ -23,15 +23,15 @@ use crate::library::types::Types;
 /// Records to write, and where to report the result.
 pub(crate) struct Job<RT: AsyncRuntime> {
     pub(crate) records: Vec<LogRecord>,
-    /// Whether to write a seal after the record group. Recovery never drops a sealed group as an
-    /// unfinished write.
+    /// Whether to write a seal (an empty record with its own fsync) after the record group.
+    /// Recovery never drops a sealed group as an unfinished write.
     pub(crate) seal: bool,
     pub(crate) done: Completion<RT>,
 }
 
 /// Where to report the result of a job.
 pub(crate) enum Completion<RT: AsyncRuntime> {
-    /// Report to a callback of the consensus library. The library does not wait for the result.
+    /// Report to an openraft callback. Openraft does not wait for the result.
     Flushed(IOFlushed<Types<RT>>),
     /// Report to a task that waits for the result.
     Waiter(oneshot::Sender<io::Result<()>>),
@@ -103,8 +103,8 @@ pub(super) struct Writer {
 
 impl Writer {
     /// Starts the writer. It ends when every sender is dropped and all jobs are written. Then the
-    /// returned receiver resolves. The writer raises `reached` after each fsync, before it reports
-    /// the results.
+    /// returned receiver resolves. The writer updates `reached`, the newest synced record group,
+    /// after each fsync, before it reports the results.
     pub(super) fn start<RT: AsyncRuntime>(
         self,
         syncs: Arc<SyncTimer<RT::Instant>>,

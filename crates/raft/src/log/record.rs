@@ -63,8 +63,8 @@ impl LogRecord {
     }
 }
 
-/// Decodes a message, and refuses unknown fields. Protobuf skips them, so a newer version's entry
-/// would count as blank.
+/// Decodes a message, and refuses unknown fields. Protobuf would skip them, so an entry from a
+/// newer version would be read as a blank entry.
 fn message<M: Message + Default>(bytes: Bytes) -> Result<M, BadMessage> {
     let len = bytes.len();
     wire::present(M::decode(bytes).ok().filter(|read| read.encoded_len() == len), "the message")

@@ -143,8 +143,8 @@ impl MemoryLog {
     }
 }
 
-/// The newest vote, purge and commit index. Each new segment starts with them, so that the older
-/// segments can be deleted.
+/// The newest vote, purge point and commit index. Each new segment starts with them, so that the
+/// older segments can be deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Summary {
     pub(crate) vote: Option<Vote>,

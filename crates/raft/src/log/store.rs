@@ -1,4 +1,4 @@
-//! Implements the consensus library's interface for log storage.
+//! Implements openraft's interface for log storage.
 
 use std::fmt::Debug;
 use std::io;
@@ -22,7 +22,7 @@ use crate::config::execution::Execution;
 use crate::identity::ClusterIdentity;
 use crate::library::types::{Entry, LogId, Types, Vote};
 
-/// Bytes of entries in one append message.
+/// Maximum size of the entries in one append message, in bytes.
 const APPEND_BYTES_MAX: u64 = 1 << 20;
 
 /// Reads the log. Cheap to clone; never waits for the disk.
@@ -86,18 +86,20 @@ pub(crate) struct LogStore<RT: AsyncRuntime> {
     reader: LogReader,
     jobs: mpsc::Sender<Job<RT>>,
     identity: ClusterIdentity,
-    /// The commit index, if it changed since the last write. It is written with the next records,
-    /// not by itself, because a restarted node can learn it again from the leader.
+    /// The commit index, if it changed since the last write. It is written lazily with the next
+    /// records, because a restarted node can learn it again from the leader.
     committed: Option<Option<LogId>>,
-    /// A stored vote that has since been committed. It is written lazily with the next records,
-    /// because the vote itself is already durable. This saves four of an election's nine fsyncs.
+    /// A stored vote that has since been committed (granted by a majority). This update is written
+    /// lazily with the next records, because the vote itself is already durable. This saves four of
+    /// an election's nine fsyncs.
     won: Option<Vote>,
     syncs: Arc<SyncTimer<RT::Instant>>,
 }
 
 impl<RT: AsyncRuntime> LogStore<RT> {
-    /// Continues a recovered log. The log writer raises `reached` after each fsync. The returned
-    /// receiver resolves when the store has been dropped and all its records are on disk.
+    /// Continues a recovered log. The log writer updates `reached`, the newest synced record group,
+    /// after each fsync. The returned receiver resolves when the store has been dropped and all its
+    /// records are on disk.
     pub(crate) fn start(
         recovered: OpenLog,
         execution: Execution,

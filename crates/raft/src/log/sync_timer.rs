@@ -51,7 +51,8 @@ impl<I: Instant> SyncTimer<I> {
         self.syncs().began = Some(I::now());
     }
 
-    /// A write without records is a probe of the disk. It replaces all earlier measurements.
+    /// Records the duration of a write. A write without records is a probe of the disk, and its
+    /// duration replaces all earlier measurements.
     pub(crate) fn end(&self, has_records: bool) {
         let mut syncs = self.syncs();
         let took = syncs.began.take().map(|began| began.elapsed()).unwrap_or_default();
@@ -71,8 +72,8 @@ impl<I: Instant> SyncTimer<I> {
         is_idle && syncs.samples.median_and_max().1 > limit
     }
 
-    /// The median and the maximum of the last writes. The maximum includes the write that is in
-    /// progress.
+    /// The median and maximum duration of the last writes. The maximum includes the write that is
+    /// in progress.
     pub(crate) fn median_and_max(&self) -> (Duration, Duration) {
         let syncs = self.syncs();
         let (median, max) = syncs.samples.median_and_max();

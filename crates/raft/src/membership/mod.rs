@@ -7,11 +7,10 @@
 //! 1. The new members get the log, but do not vote (learners).
 //! 2. When they have caught up, they become voters, and the removed members leave. Both happen in
 //!    one joint consensus change (Ongaro and Ousterhout, 2014, section 6): first, decisions need a
-//!    majority of both the old and the new voters. The consensus library skips this stage if all
-//!    old and new majorities overlap, as when only one voter joins or leaves (Ongaro, PhD thesis,
-//!    4.1).
+//!    majority of both the old and the new voters. Openraft skips this stage if all old and new
+//!    majorities overlap, as when only one voter joins or leaves (Ongaro, PhD thesis, 4.1).
 //!
-//! If the leader dies within the joint change, the next leader completes it ([`Members::run`]).
+//! If the leader dies during the joint change, the next leader completes it ([`Members::run`]).
 //!
 //! The entry that begins a removal also adds the node to `leavers`, the list of removed nodes. This
 //! list proves to a node that it was removed. With it, a retried command can distinguish a removed
@@ -48,7 +47,7 @@ use crate::peer::transport::Lane;
 use crate::replica::Replica;
 use crate::secret::ClusterSecret;
 
-/// The maximum number of voters. More would slow down every write without adding safety.
+/// The maximum number of voters. More voters would slow down every write without adding safety.
 const VOTERS_MAX: u64 = 9;
 
 /// A learner is promoted when it lags by at most this many entries. One append then catches it up,
@@ -84,7 +83,7 @@ pub struct CommittedMembers {
     pub members: Vec<Member>,
     /// The members that vote.
     pub voters: BTreeSet<NodeId>,
-    /// The most recent nodes whose removal was started. A removal is complete once the node is no
+    /// The nodes whose removal was started most recently. A removal is complete once the node is no
     /// longer in `members`.
     pub leavers: Vec<Member>,
     /// The log entry that contains the list.
@@ -109,8 +108,8 @@ pub(crate) struct Members<RT: AsyncRuntime> {
 }
 
 impl<RT: AsyncRuntime> Members<RT> {
-    /// Initialises a cluster. This node must be one of its members, and all must be up and belong
-    /// to no cluster.
+    /// Initialises a cluster. This node must be one of its members, and all members must be up and
+    /// belong to no cluster.
     pub(crate) async fn init(&self, cluster_init: ClusterInit) -> Result<ClusterId, Problem> {
         let ClusterInit { members, state } = cluster_init;
         let _changing = self.changing.lock().await;
@@ -130,8 +129,8 @@ impl<RT: AsyncRuntime> Members<RT> {
         let id = ClusterId::generate(&self.cluster_name, RT::thread_rng().next_u64());
         self.introduce_to_all(members.iter().filter(|member| *member != own)).await?;
         let state = state.unwrap_or_else(|| LeaseState::new(self.settings.clone()));
-        // Choose the data version now, while all members are up. Later, one member that is down
-        // would block the upgrade.
+        // Choose the data version now, while all members are up. Later, a single member that is
+        // down would block the upgrade to this version.
         let directory = &self.replica.directory;
         let version = members.iter().map(|member| directory.version(member.node_id())).min();
         let initial_state =
@@ -308,7 +307,7 @@ impl<RT: AsyncRuntime> Members<RT> {
         Ok(())
     }
 
-    /// Refuses a node whose binary is too old for the log.
+    /// Refuses a node whose binary is too old for the log's data version.
     fn check_versions(&self, new: &[Member]) -> Result<(), MembersRefusal> {
         let summary = self.replica.progress.borrow().summary;
         let used = summary.map_or(DataVersion::OLDEST, |now| now.version);
@@ -332,7 +331,7 @@ impl<RT: AsyncRuntime> Members<RT> {
         let lacking = learners.filter_map(|member| {
             let reached = reached(member.node_id()).map(|reached| reached.index + 1);
             let entries_behind = last.saturating_sub(reached.unwrap_or(0));
-            // A member without any entry may need a large snapshot first, even if the log is short.
+            // A member with an empty log may need a large snapshot first, even if the log is short.
             (reached.is_none() || entries_behind > ENTRIES_BEHIND_MAX)
                 .then(|| LaggingLearner { member: member.clone(), entries_behind })
         });
@@ -370,7 +369,7 @@ impl<RT: AsyncRuntime> Members<RT> {
         }
     }
 
-    /// Leaves joint consensus, which completes a membership change.
+    /// Completes a membership change by leaving joint consensus.
     async fn complete(
         &self,
         metrics: &Metrics<RT>,
@@ -471,7 +470,7 @@ impl<RT: AsyncRuntime> Members<RT> {
         }
     }
 
-    /// The newest member list, if it is committed.
+    /// The newest member list, or `None` if it is not committed yet.
     pub(crate) fn committed(&self) -> Option<CommittedMembers> {
         let metrics = self.replica.metrics();
         let listed = &metrics.membership_config;
@@ -499,8 +498,8 @@ fn check_size(voters: usize) -> Result<(), MembersRefusal> {
 }
 
 /// Refuses a node in `add` whose name occurs twice in `all`, because operators could not tell the
-/// two apart. Other names may occur twice, because a member and its successor are both listed until
-/// a replacement is complete.
+/// two apart. Other names may occur twice, because the old and the new node are both listed until a
+/// replacement is complete.
 fn check_names(add: &[Member], all: &[Member]) -> Result<(), MembersRefusal> {
     let mut seen = BTreeSet::new();
     let twice: BTreeSet<&Name> =

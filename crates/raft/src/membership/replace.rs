@@ -29,8 +29,8 @@ impl<RT: AsyncRuntime> Members<RT> {
                 |node: &Member| node.name == record.name && node.disk_id != record.disk_id;
             let waiting =
                 self.replica.peers.identify_node_at(&record, self.replica.timing.connect).await;
-            // After the first step, the new node is a learner. If its disk was wiped too, several
-            // learners have this name.
+            // After the first step, the new node is a learner. If that node's disk was wiped too,
+            // several learners have the same name.
             let learners = learners().filter(|(_, learner)| has_its_name(&learner.member));
             let learner = learners.min_by_key(|(id, _)| self.replica.quorum.silence(**id));
             let new = waiting.filter(has_its_name);

@@ -9,11 +9,11 @@ use rand::RngExt;
 use crate::config::SnapshotPolicy;
 use crate::replica::Replica;
 
-/// The snapshot interval grows by [`SnapshotPolicy::entries`] per this many claims, because
-/// snapshots of a large state cost more (Ongaro, PhD thesis, 5.1.2).
+/// The snapshot interval grows by [`SnapshotPolicy::entries`] each time the state grows by this
+/// many claims, because snapshots of a large state cost more (Ongaro, PhD thesis, 5.1.2).
 const CLAIMS_PER_STEP: u64 = 200_000;
-/// If the log is larger than the state, entries of this age are purged. This frees the memory after
-/// a burst, even if the cluster then goes idle.
+/// If the log is larger than the state, entries older than this are purged. This frees the memory
+/// after a burst, even if the cluster then goes idle.
 const PURGE_AGE: Duration = Duration::from_secs(60);
 /// A log below this size is not purged by age, because that would free little memory.
 const SMALL_LOG_BYTES: u64 = 2 << 20;
@@ -44,8 +44,9 @@ impl<RT: AsyncRuntime> Compactor<RT> {
         Self { policy, checked: (RT::Instant::now(), 0), purge_upto: None }
     }
 
-    /// Triggers a snapshot or purge if one is due. The consensus library ignores a request during a
-    /// snapshot. After each snapshot, it purges all but [`SnapshotPolicy::keep`] entries by itself.
+    /// Triggers a snapshot or purge if one is due. Openraft ignores a snapshot request while it
+    /// builds a snapshot. After each snapshot, openraft purges all but [`SnapshotPolicy::keep`]
+    /// entries by itself.
     pub(super) async fn step(&mut self, replica: &Replica<RT>, position: Position) {
         let Position { applied, snapshot, claims } = position;
         if self.purge_upto.is_none() {

@@ -1,6 +1,7 @@
-//! The calls of a [`Node`](crate::Node) that reach the consensus library.
+//! The methods of [`Node`](crate::Node) that call openraft.
 //!
-//! The library's types have the runtime as a parameter. This trait hides it from the other crates.
+//! Openraft's types are generic over the runtime. This trait hides that type parameter from the
+//! other crates.
 
 use std::any::Any;
 use std::collections::BTreeSet;
@@ -24,7 +25,7 @@ use crate::replica::Replica;
 
 type NodeIds = BTreeSet<NodeId>;
 
-/// Reads the state, which is `None` before the cluster is initialised.
+/// A closure that reads the state. The state is `None` before the cluster is initialised.
 pub(crate) type Read = Box<dyn FnOnce(Option<&LeaseState>) + Send>;
 
 /// See the methods of the same names on [`Node`](crate::Node).

@@ -1,5 +1,5 @@
-//! Handles calls from peers: verifies the caller, converts the message, and passes it to the
-//! consensus library or to the queue of client commands.
+//! Handles calls from peers: verifies the caller, converts the message, and passes it to openraft
+//! or to the queue of client commands.
 
 use std::mem::take;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use crate::replica::Replica;
 use crate::state_machine::{Snapshot, snapshot};
 use crate::status::NodeFailure;
 
-/// Bytes of the largest snapshot that a peer may send. It is collected in memory before it is
+/// Maximum size of a snapshot from a peer, in bytes. A snapshot is collected in memory before it is
 /// installed.
 const SNAPSHOT_BYTES_MAX: u64 = 4 << 30;
 /// At most this many bytes are preallocated for a snapshot. Preallocation helps, because growing a
@@ -195,7 +195,7 @@ impl<RT: AsyncRuntime> Handler<RT> {
         let snapshot = snapshot::SnapshotData::Received(document);
         let reply = raft.install_full_snapshot(vote, Snapshot { meta, snapshot }).await?;
         if let Err(error) = self.sealer.seal().await {
-            // Recorded here, because the consensus library does not see this error.
+            // Recorded here, because openraft does not see this error.
             let why = format!("could not sync the log after installing a snapshot: {error}");
             failure.record(NodeFailure::Storage { why: why.clone() });
             return Err(PeerFault::Stopping { why });

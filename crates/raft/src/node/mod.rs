@@ -106,7 +106,7 @@ impl Node {
         Ok(())
     }
 
-    /// Returns a handle for use on another thread, which batches cross-thread wake-ups. The
+    /// Returns a handle for use on another thread. The handle batches cross-thread wake-ups. The
     /// returned task must run on that thread while the handle is used.
     pub fn relayed(&self) -> (Self, BoxFuture<'static, ()>) {
         let (relay, consensus) = (Arc::<Relay>::default(), self.inner.consensus.clone());
@@ -147,7 +147,7 @@ impl Node {
     }
 
     /// A copy of the state with this node's whole log applied. Uncommitted entries are included,
-    /// because a node without a leader cannot learn that they are committed. No entry is applied
+    /// because a node without a leader cannot learn whether they are committed. No entry is applied
     /// while the copy is made.
     ///
     /// # Errors
@@ -168,7 +168,8 @@ impl Node {
         self.inner.feed.subscribe()
     }
 
-    /// Tasks and timers on the runtime of this node. Compare its instants only with each other.
+    /// Tasks and timers on the runtime of this node. Do not compare its instants with those of
+    /// another clock.
     pub fn runtime(&self) -> &Arc<dyn leasehold_net::Runtime> {
         &self.inner.runtime
     }
@@ -210,7 +211,7 @@ impl Node {
         self.inner.failure.get() == Some(NodeFailure::Removed)
     }
 
-    /// This node, as other members know it.
+    /// This node's own disk id, name and addresses.
     pub fn own(&self) -> &Member {
         &self.inner.auth.own
     }
@@ -227,8 +228,8 @@ impl Node {
         Some(state.expect("it was checked when the list of members was read"))
     }
 
-    /// Initialises a cluster. This node must be one of its members, and all must be up and belong
-    /// to no cluster.
+    /// Initialises a cluster. This node must be one of its members, and all members must be up and
+    /// belong to no cluster.
     ///
     /// # Errors
     /// [`Problem::Members`], [`Problem::BadField`], or [`Fault::ShuttingDown`].
@@ -279,8 +280,8 @@ impl Node {
             || self.status().term > term && self.transfer_leadership_to(|_| true).await
     }
 
-    /// Like [`Node::transfer_leadership`], but without a retry, and only to a node that `fit`
-    /// accepts.
+    /// Like [`Node::transfer_leadership`], but without a retry, and only to a node for which `fit`
+    /// returns true.
     pub async fn transfer_leadership_to(&self, fit: impl Fn(NodeId) -> bool) -> bool {
         let successor = self.inner.consensus.successor(&fit);
         self.inner.consensus.transfer_leadership_to(successor).await
@@ -304,7 +305,7 @@ impl Node {
         self.inner.log_ended.clone().await;
     }
 
-    /// The cluster of this node, with which a transport authenticates peers.
+    /// The identity of this node's cluster. A transport uses it to authenticate peers.
     pub fn identity(&self) -> &crate::ClusterIdentity {
         &self.inner.auth.identity
     }

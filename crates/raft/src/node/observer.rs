@@ -36,7 +36,7 @@ pub(crate) struct Observer<RT: AsyncRuntime> {
 #[derive(Clone, Copy, Debug)]
 enum Outage<I> {
     No,
-    /// The outage is not logged yet, because most elections are over within moments.
+    /// The outage is not logged yet, because most elections end quickly.
     Began(I),
     Logged(I),
 }
@@ -96,8 +96,8 @@ impl<RT: AsyncRuntime> Observer<RT> {
     }
 
     /// Called when the consensus task or the state machine has ended although the node was not
-    /// stopped. The metrics may report the cause a little later. If they report none within
-    /// `election_max`, records that the consensus task failed.
+    /// stopped. The metrics may report the cause a little later. If they report no cause within
+    /// `election_max`, this function records that the consensus task failed.
     fn on_task_exit(&mut self) {
         let now = RT::Instant::now();
         let since = *self.task_exited_at.get_or_insert(now);
@@ -160,7 +160,7 @@ impl<RT: AsyncRuntime> Observer<RT> {
     }
 }
 
-/// Builds the status from the consensus library's metrics and the state machine's progress.
+/// Builds the status from openraft's metrics and the state machine's progress.
 fn build_status<RT: AsyncRuntime>(replica: &Replica<RT>) -> NodeStatus {
     let (majority, metrics) = (replica.quorum.majority(), &replica.metrics());
     let progress = *replica.progress.borrow();

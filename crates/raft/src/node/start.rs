@@ -72,7 +72,7 @@ pub(crate) fn storage(error: impl std::error::Error) -> StartError {
 /// The error for a log and a snapshot that are intact but do not match, because one is outdated or
 /// from another node.
 pub(crate) fn snapshot_mismatch(error: &dyn std::error::Error) -> StartError {
-    // No `with_causes` here, because the library's errors already include their causes.
+    // No `with_causes` here, because openraft's errors already include their causes.
     StartError::Storage {
         why: format!(
             "the log and the file `snapshot` do not match: {error}. If the disk failed, repair it; \
@@ -90,7 +90,8 @@ pub struct Runtime {
 impl Runtime {
     /// The tokio runtime in which the node is started.
     #[must_use]
-    // Not inlined, because each calling crate would then compile the whole node again.
+    // Never inlined, because each calling crate would otherwise compile all the node's generic code
+    // again.
     #[inline(never)]
     pub fn tokio() -> Self {
         Self { start: |startup| start::<TokioRuntime>(startup, Arc::new(Tokio)).boxed() }
@@ -182,7 +183,7 @@ async fn start<RT: AsyncRuntime>(
     let (store, log_ended): (LogStore<RT>, _) = store.map_err(storage)?;
     let (log, sealer) = (store.reader(), Arc::new(store.sealer()));
 
-    // Connect the consensus library to the peers.
+    // Connect openraft to the peers.
     let save_every = limits.groups_unsaved_max;
     let rollback =
         RollbackDetector::new(own.clone(), memory, directory.clone(), failure.clone(), save_every);
@@ -285,11 +286,11 @@ fn spawn<RT: AsyncRuntime>(
     RT::spawn(task.boxed())
 }
 
-/// The library's leader lease, effectively infinite (ten years), because a fixed timeout cannot
-/// adapt to the measured latencies. [`QuorumGate`] and [`Elections`] replace it.
+/// Openraft's leader lease, effectively infinite (ten years), because a fixed timeout cannot adapt
+/// to the measured latencies. [`QuorumGate`] and [`Elections`] replace it.
 const LIBRARY_LEADER_LEASE_MS: u64 = 10 * 365 * 24 * 3600 * 1000;
 
-/// The consensus library's configuration. All other values keep the library's defaults.
+/// Builds openraft's configuration. Values that are not set here keep their defaults.
 fn library_config(config: &NodeConfig) -> Result<Config, openraft::ConfigError> {
     let NodeConfig { timing, snapshots, .. } = config;
     let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
@@ -299,7 +300,7 @@ fn library_config(config: &NodeConfig) -> Result<Config, openraft::ConfigError> 
         cluster_name: config.cluster_name.to_string(),
         heartbeat_interval: ms(*heartbeat),
         enable_elect: false,
-        // The library's election timer is disabled, so this value is only the timeout for votes and
+        // Openraft's election timer is disabled, so this value is only the timeout for votes and
         // leadership transfers.
         election_timeout_min: ms(*answer_max),
         election_timeout_max: LIBRARY_LEADER_LEASE_MS,
@@ -307,9 +308,9 @@ fn library_config(config: &NodeConfig) -> Result<Config, openraft::ConfigError> 
         // `Compactor` triggers the snapshots.
         snapshot_policy: openraft::SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: *keep,
-        // Unused, because this crate never asks the library to wait for a learner.
+        // Unused, because this crate never asks openraft to wait for a learner.
         replication_lag_threshold: entries.saturating_mul(2).saturating_add(*keep),
-        // A restarted leader starts as a follower. Otherwise the library would start an election
+        // A restarted leader starts as a follower. Otherwise openraft would start an election
         // without a pre-vote.
         enable_leader_restore: Some(false),
         // The first retry waits one heartbeat interval, later ones up to `election_max`.

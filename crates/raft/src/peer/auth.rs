@@ -1,8 +1,8 @@
 //! Checks that another node belongs to this cluster, and that a call has reached the right node.
-//! The transport has authenticated that node before.
+//! The transport has already authenticated the other node.
 //!
-//! The [`RollbackDetector`] then checks the other node's disk. The consensus library alone decides
-//! which nodes are members, and which of them vote.
+//! The [`RollbackDetector`] then checks the other node's disk. Openraft alone decides which nodes
+//! are members, and which of them vote.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ use crate::library::types::{ClusterKey, Membership};
 /// Verifies other nodes, and provides this node's own identity.
 #[derive(Debug)]
 pub(crate) struct PeerAuth {
-    /// This node, as the other members know it.
+    /// This node's own disk id, name and addresses.
     pub(crate) own: Member,
     /// The identity that this node sends to peers. `reached` and `cluster_id` are added for each
     /// message.
@@ -55,8 +55,8 @@ impl PeerAuth {
         self.identity.cluster()
     }
 
-    /// Refuses a caller of another cluster. A node without a cluster joins the first cluster whose
-    /// entry it stores.
+    /// Refuses a caller of another cluster. A node without a cluster accepts any caller, and joins
+    /// a cluster when it first stores one of that cluster's entries.
     pub(crate) fn admit(&self, call: &pb::Call) -> Result<(), PeerFault> {
         let from = call.from.as_ref().ok_or_else(|| malformed("call.from", "missing"))?;
         if self.cluster().is_some_and(|cluster| cluster.id.as_str() != from.cluster_id) {
@@ -209,7 +209,8 @@ mod tests {
         }
         assert!(node.identity.learn(&foreign).is_err());
 
-        // After a restart that this node learned of indirectly, the peer may run an older binary.
+        // This node learns of the peer's restart only indirectly, so it must assume that the peer
+        // now runs an older binary.
         assert_eq!(node.rollback.directory.version(NodeId(2)), DataVersion::NEWEST);
         node.rollback
             .record_starts(&[start(&disk, 2, 4, 7).0.peer_info()])
@@ -227,7 +228,7 @@ mod tests {
         let copy = theirs.image();
         reached.raise(9);
         assert_eq!(send_identity(&node, &peer), Ok(()), "the growth of the log is not compared");
-        // In a stream of appends, node 2 reports only this number.
+        // In a stream of appends, node 2 reports only its newest synced record group.
         peer.rollback.synced_group_counter(NodeId(2)).raise(12);
 
         let old = send_identity(&start(&copy, 2, 3, 11).0, &peer);

@@ -52,7 +52,7 @@ impl<RT: AsyncRuntime> Peers<RT> {
         Self { transport, auth: Arc::new(auth), links, execution, writing, tests }
     }
 
-    /// Runs `work`. If it `writes` to the disk, it runs on another thread.
+    /// Runs `work`. If `writes` says that it will write to the disk, `work` runs on another thread.
     pub(crate) async fn with_auth(
         &self,
         writes: impl Fn(&PeerAuth) -> bool,
@@ -70,8 +70,8 @@ impl<RT: AsyncRuntime> Peers<RT> {
         work(&self.auth)
     }
 
-    /// Runs `check` for a peer with the identity `peer_info`, and persists the peers' log positions
-    /// if due.
+    /// Runs `check` for a peer with the identity `peer_info`, and persists the peers' synced log
+    /// positions if that is due.
     pub(crate) async fn verify(
         &self,
         peer_info: &pb::PeerInfo,
@@ -120,7 +120,7 @@ impl<RT: AsyncRuntime> Peers<RT> {
     /// called.
     ///
     /// The large message has its own connection, because a lost packet would block the heartbeats
-    /// behind it. A restarted node needs new connections, too.
+    /// behind it. This also tests that a new connection can be opened, as a restarted node must do.
     pub(crate) async fn test_link(&self, member: &Member, within: Duration) -> LinkTest {
         let asked = RT::Instant::now();
         let last = self.tests.lock().entry(member.node_id()).or_default().clone();

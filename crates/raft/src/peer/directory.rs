@@ -1,4 +1,5 @@
-//! The names and addresses that the members last advertised. Those in the log may be stale.
+//! The names and addresses that the members last advertised. The names and addresses in the log may
+//! be stale.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! Failure detectors that count only the time in which this node ran.
 //!
 //! A paused node receives nothing, although its peers may be healthy. So each tick adds at most one
-//! heartbeat interval to the time since last contact, even if more time has passed. After a pause
-//! of a second, a follower receives a heartbeat before it would start an election.
+//! heartbeat interval to the time since last contact, even if more time has passed. For example, a
+//! follower that was paused for a second has time to receive a heartbeat, and starts no election.
 
 use std::time::Duration;
 
@@ -32,8 +32,8 @@ impl<I: Instant> LastContactTimer<I> {
     }
 }
 
-/// A follower's failure detector for its leader. Needed because the consensus library keeps
-/// reporting a leader that has been unresponsive for a long time.
+/// A follower's failure detector for its leader. Needed because openraft keeps reporting a leader
+/// that has been unresponsive for a long time.
 #[derive(Debug)]
 pub(crate) struct LeaderDetector<RT: AsyncRuntime> {
     silence: Mutex<Option<LastContactTimer<RT::Instant>>>,
@@ -60,7 +60,7 @@ impl<RT: AsyncRuntime> LeaderDetector<RT> {
         *self.silence.lock() = None;
     }
 
-    /// Suspects the leader once the time since the last contact reaches `trust`.
+    /// Suspects the leader once the time since the last contact reaches the timeout `trust`.
     pub(crate) fn tick(&self, trust: Duration) {
         self.silence.lock().take_if(|silence| {
             silence.tick(RT::Instant::now(), self.tick);

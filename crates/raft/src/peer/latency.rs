@@ -1,8 +1,8 @@
 //! Measures disk and network latencies, to which a node adapts its timeouts.
 //!
 //! The log writer times its fsyncs, and the prober times its calls to the other members. The
-//! latency of a peer is the round trip to it plus the fsync of its disk: the time in which it
-//! acknowledges an entry. Only liveness depends on these values.
+//! latency of a peer is the round trip to it plus its fsync time. That is how long the peer needs
+//! to acknowledge an entry. Only liveness depends on these values.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,7 +26,7 @@ const LATENCY_MAX: Duration = Duration::from_secs(5);
 /// A disk or a link is reported as slow at or above this latency.
 const SLOW: Duration = Duration::from_millis(50);
 
-/// A single fsync of this length is reported, even if the others are fast.
+/// A single fsync that takes this long is reported, even if the others are fast.
 const STALL: Duration = Duration::from_secs(1);
 
 /// The minimum time between a slowness warning and its recovery message, so that a latency near
@@ -38,8 +38,8 @@ const RECOVERY_LOG_DELAY: Duration = Duration::from_secs(30);
 /// notification.
 const LATENCIES_PER_REQUEST: u32 = 8;
 
-/// A node's leadership priority. Each node rates itself, because the others may be unable to probe
-/// its peers. A voter whose disk hangs does not count towards a majority.
+/// A node's leadership priority. Each node computes its own priority, because only it can measure
+/// its links. A voter whose disk hangs does not count towards a majority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Priority(pub(crate) u32);
 
@@ -89,7 +89,7 @@ pub struct PeerMeasurements {
     /// The round-trip times to the peer.
     pub round_trips: Histogram,
     /// The peer's applied index at the second-to-last probe. If the peer is the leader, a healthy
-    /// follower has reached this index. `None` before the first response.
+    /// follower has applied this index by now. `None` before the first response.
     pub applied_index: Option<u64>,
     /// The peer's replication lag, in entries. Known only on the leader.
     pub lag: Option<u64>,
@@ -295,8 +295,8 @@ impl<RT: AsyncRuntime> Latencies<RT> {
         if max >= STALL { max } else { median }
     }
 
-    /// The latency within which a majority of the voters acknowledges an entry. A slow minority
-    /// does not change it, so one slow node cannot delay a failover.
+    /// The time that a majority of the voters needs to acknowledge an entry. A slow minority does
+    /// not change it, so one slow node cannot delay a failover.
     pub(crate) fn majority(&self) -> Duration {
         self.state.lock().majority
     }
@@ -370,7 +370,7 @@ impl<RT: AsyncRuntime> Latencies<RT> {
         Measurements { syncs, commits, majority: *majority, queued, peers }
     }
 
-    /// Adds the slowest disk or link to the text of an error, if one is slow.
+    /// If a disk or link is slow, adds a note about the slowest one to an error message.
     pub(crate) fn explain(&self, error: &str) -> String {
         let state = self.state.lock();
         let of_peers = state.peers.values().filter(|peer| peer.answers).flat_map(|peer| {

@@ -1,7 +1,7 @@
 //! This node's view of the leadership: the node leads, follows another leader, or knows no leader.
 //!
 //! The view may be outdated. That is safe, because proposals are bound to the term in this view,
-//! and the consensus library refuses them once that term is over.
+//! and openraft refuses them once that term is over.
 
 use leasehold_types::Address;
 use openraft::ServerState;
@@ -27,7 +27,7 @@ pub(crate) enum LeaderView {
 }
 
 impl LeaderView {
-    /// The address of the leader for clients, if it is another node.
+    /// The leader's client address, if the leader is another node.
     pub(crate) fn leader_address(&self) -> Option<Address> {
         match self {
             Self::Following { leader } => Some(leader.client_address.clone()),
@@ -43,8 +43,8 @@ pub(crate) struct LeaderWatch<RT: AsyncRuntime> {
     pub(crate) directory: Directory,
 }
 
-/// The consensus library's metrics for role, vote and members. On a follower, they also change with
-/// each message from the leader.
+/// Openraft's metrics for role, vote and members. On a follower, they also change with each message
+/// from the leader.
 pub(crate) type ServerMetricsWatch<RT> = WatchReceiverOf<Types<RT>, RaftServerMetrics<Types<RT>>>;
 
 impl<RT: AsyncRuntime> LeaderWatch<RT> {

@@ -1,8 +1,8 @@
 //! Calls to the other nodes, and what this node learns from them.
 //!
 //! Reading order: [`transport`] is the interface, and [`grpc`] implements it. [`auth`] and
-//! [`rollback`] verify the other node. [`calls`] sends calls, and [`network`] lets the consensus
-//! library use it.
+//! [`rollback`] verify the other node. [`calls`] sends calls, and [`network`] adapts it to
+//! openraft's network interface.
 
 pub(crate) mod auth;
 pub(crate) mod calls;

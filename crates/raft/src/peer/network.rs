@@ -1,4 +1,4 @@
-//! The consensus library's network interface, implemented with [`Peers`].
+//! Openraft's network interface, implemented with [`Peers`].
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -95,8 +95,8 @@ impl<RT: AsyncRuntime> Shared<RT> {
         Ok(reply)
     }
 
-    /// The timeout for a transfer of entries or of a snapshot. It doubles with each timeout,
-    /// because the measured latencies do not reflect the bandwidth.
+    /// The timeout for a transfer of entries or of a snapshot. It doubles each time a transfer
+    /// times out, because the measured latencies do not reflect the bandwidth.
     fn timeout(&self, peer: NodeId, lane: Lane, first: Duration) -> Duration {
         let doublings = self.timeouts.lock().get(&(peer, lane)).copied().unwrap_or(0);
         first * (1 << doublings.min(DOUBLINGS_MAX))
@@ -132,7 +132,7 @@ impl<RT: AsyncRuntime> RaftNetworkFactory<Types<RT>> for NetworkFactory<RT> {
     }
 }
 
-/// The consensus library's interface to one peer.
+/// Sends openraft's messages to one peer.
 pub(crate) struct Network<RT: AsyncRuntime> {
     /// The peer as the membership entry lists it.
     target: Member,
@@ -169,9 +169,9 @@ impl<RT: AsyncRuntime> Network<RT> {
         .into())
     }
 
-    /// Sends a heartbeat, and sends another copy at each interval until one call completes. The
-    /// library sends no further heartbeat meanwhile, so a slow follower would otherwise suspect its
-    /// leader.
+    /// Sends a heartbeat, and sends another copy at each interval until one call completes.
+    /// Openraft sends no further heartbeat meanwhile. Without the copies, a follower with a slow
+    /// link would suspect its leader.
     async fn append_one(&self, request: AppendRequest<RT>) -> RpcResult<AppendResult<RT>, RT> {
         let (vote, request) = (request.vote, wire::append_to_wire(request));
         let (report, mut results) = mpsc::unbounded_channel();
@@ -226,8 +226,8 @@ impl<RT: AsyncRuntime> Network<RT> {
             let reply = reply.or_else(|fault| shared.record(id, Lane::Log, Err(fault)))?;
             follower.raise(reply.reached);
             let reply = wire::append_reply_from_wire(reply).map_err(bad_reply)?;
-            // An empty append counts only as a heartbeat, because it gets through a link that drops
-            // large packets.
+            // An empty append counts only as a heartbeat, because it succeeds even on a link that
+            // drops large packets.
             let next = reply.as_ref().map(LogIdOptionExt::next_index).ok();
             if next.is_some_and(|next| acknowledged.fetch_max(next, Ordering::Relaxed) >= next) {
                 shared.gate.record_heartbeat_response(id);
@@ -262,15 +262,15 @@ impl<RT: AsyncRuntime> Network<RT> {
         let (shared, target) = (&self.shared, self.target());
         let id = target.node_id();
         let _transfer = shared.gate.begin_snapshot(id);
-        // Check that the follower is reachable before reading the snapshot file. The library
-        // retries several times a second while the follower is down.
+        // Check that the follower is reachable before reading the snapshot file. Openraft retries
+        // several times a second while the follower is down.
         self.call(Lane::Snapshot, rpc::Introduce(pb::IntroduceRequest::default())).await?;
         let read = || snapshot.snapshot.read().map_err(io_error);
         let read = shared.peers.execution.run::<RT, _, _>(read).await.flatten();
         let (document, bytes) =
             read.map_err(|error| StorageError::read_snapshot(None, AnyError::error(error)))?;
-        // The file may be newer than the library thinks. That is harmless within one term, because
-        // the leader then only underestimates the follower's log.
+        // The file may hold a newer snapshot than openraft expects. That is harmless within one
+        // term, because the leader then only underestimates the follower's log.
         if document.meta.last_log_id.is_some_and(|last| last.leader_id.term > vote.leader_id.term) {
             return Err(ReplicationClosed::new("the snapshot is from a later term").into());
         }
@@ -372,8 +372,8 @@ fn with_reply_timeout<RT: AsyncRuntime>(
     .boxed()
 }
 
-/// `Unreachable` makes the library back off before the next attempt. After a `NetworkError` it
-/// retries immediately.
+/// `Unreachable` makes openraft back off before the next attempt. After a `NetworkError` it retries
+/// immediately.
 fn rpc_error<RT: AsyncRuntime>(fault: PeerFault) -> RPCError<Types<RT>> {
     match fault {
         PeerFault::NoAnswer { .. } => NetworkError::new(&fault).into(),

@@ -6,8 +6,8 @@
 //! More Consensus in Egalitarian Parliaments", SOSP 2013).
 //!
 //! If a follower in the fastest quorum stalls, the paced follower completes the majority one
-//! interval later, and its pacing stops. Entries that come further apart than the interval never
-//! wait. A follower whose latency exceeds the interval is not paced, because its batches are
+//! interval later, and its pacing stops. Entries that arrive more than one interval apart are never
+//! delayed. A follower whose latency exceeds the interval is not paced, because its batches are
 //! already large.
 
 use std::sync::Arc;
@@ -69,8 +69,8 @@ impl<I: Instant> Pacer<I> {
     }
 }
 
-/// Polls for the next request only when the pacer allows it. The consensus library builds each
-/// request lazily, from all entries available by then.
+/// Polls for the next request only when the pacer allows it. Openraft builds each request lazily,
+/// from all entries available by then.
 pub(super) fn pace<RT: AsyncRuntime>(
     requests: Messages<AppendRequest<RT>>,
     pacer: Arc<Pacer<RT::Instant>>,
@@ -89,9 +89,9 @@ pub(super) fn pace<RT: AsyncRuntime>(
     .boxed()
 }
 
-/// Yields to the scheduler before a duplicate acknowledgement, so that the library can commit on
-/// the first one. Otherwise two followers that reply together would both count as part of the
-/// fastest quorum.
+/// Yields to the scheduler if another follower has already acknowledged the same entry, so that
+/// openraft can commit on the first acknowledgement. Otherwise two followers that reply together
+/// would both count as part of the fastest quorum.
 pub(super) fn yield_before_duplicate(
     replies: Replies<pb::AppendReply>,
     acknowledged_max: Arc<AtomicU64>,

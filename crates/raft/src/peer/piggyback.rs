@@ -1,8 +1,8 @@
 //! Piggybacks the commit index on the next append.
 //!
-//! Whenever an entry is committed, the consensus library sends each follower an append without
-//! entries. Under load, the next entries follow within a fraction of a millisecond and carry the
-//! same commit index. The extra append costs about as much as the entry did. It also delays the
+//! Whenever an entry is committed, openraft sends each follower an append without entries. Under
+//! load, the next entries follow within a fraction of a millisecond and carry the same commit
+//! index. The extra append costs about as much as replicating the entry. It also delays the
 //! response to the client, because the leader sends the append first.
 //!
 //! So an append without entries waits for [`PIGGYBACK_DELAY`], and is dropped if entries follow in
@@ -23,9 +23,9 @@ use crate::library::types::{AppendRequest, LogId};
 const PIGGYBACK_DELAY: Duration = Duration::from_millis(1);
 
 /// Drops an append without entries if another append follows within [`PIGGYBACK_DELAY`], because
-/// the later append also carries the commit index. A probe is never held back, because the leader
-/// needs the response to it. A probe is the first append, or one that does not continue the append
-/// before it.
+/// the later append also carries the commit index. The first append, and any append that does not
+/// continue the previous one, is never held back. Such an append probes the follower's log, so the
+/// leader needs the response.
 pub(super) fn piggyback<RT: AsyncRuntime>(
     requests: Messages<AppendRequest<RT>>,
 ) -> Messages<AppendRequest<RT>> {
@@ -104,7 +104,7 @@ mod tests {
     fn run_piggyback(requests: Vec<(u64, AppendRequest<Sim>)>) -> Vec<(u128, usize, u64)> {
         Sim::with_seed(1).block_on(async {
             let began = At::now();
-            // Like the library's stream, this one panics if it is polled after its end.
+            // Like openraft's stream, this one panics if it is polled after its end.
             let requests = stream::unfold(requests.into_iter(), move |mut rest| async move {
                 let (micros, request) = rest.next()?;
                 Sim::sleep_until(began + Duration::from_micros(micros)).await;

@@ -35,13 +35,13 @@ pub enum Lane {
     Log,
     /// Heartbeats, votes and read indexes: small and urgent.
     Urgent,
-    /// Whole snapshots.
+    /// Snapshot transfers.
     Snapshot,
     /// Client commands that a follower passes to the leader.
     Forward,
 }
 
-/// A response with the identity of the node that gave it.
+/// A response with the identity of its sender.
 #[derive(Clone, Debug)]
 pub struct IdentifiedResponse<T> {
     /// The responding node. Verify it before using `reply`.
@@ -50,7 +50,7 @@ pub struct IdentifiedResponse<T> {
     pub reply: T,
 }
 
-/// The future result of a call.
+/// A future that resolves to the result of a call.
 pub type IdentifiedFuture<T> = BoxFuture<'static, Result<IdentifiedResponse<T>, PeerFault>>;
 
 /// A stream of messages.
@@ -142,8 +142,8 @@ pub trait PeerLink: Send + Sync + Debug + 'static {
         within: Duration,
     ) -> IdentifiedFuture<PeerReply>;
 
-    /// Resolves when the connection of the last call has closed. It does not keep that connection
-    /// open.
+    /// Resolves when the connection of the last call has closed. The future does not keep that
+    /// connection open.
     fn closed(&self) -> BoxFuture<'static, ()>;
 }
 
@@ -191,7 +191,7 @@ fn unwrap_reply<R: Rpc>(reply: PeerReply) -> Result<R::Reply, PeerFault> {
     R::from_reply(reply).ok_or_else(other)
 }
 
-/// The future result of answering a call.
+/// A future that resolves to a handler's reply.
 pub type ReplyFuture<T> = BoxFuture<'static, Result<T, PeerFault>>;
 
 /// Why a call between nodes failed.

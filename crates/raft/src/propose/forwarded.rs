@@ -15,9 +15,9 @@ use super::queued::Origin;
 use crate::library::wire::fault_to_wire;
 use crate::peer::transport::{PeerFault, Replies};
 
-/// How many low bits of a connection's number the follower chooses. The leader writes the
-/// follower's node id into the bits above, so that connections to different nodes never have the
-/// same number.
+/// The number of low bits in a connection id that the follower chooses. The leader puts the low 16
+/// bits of the follower's node id above them, so that connections to different nodes are unlikely
+/// to share an id.
 const CONNECTION_BITS: u32 = 48;
 
 /// Queues the commands of a follower. Each command keeps its original caller and connection.
@@ -57,7 +57,7 @@ pub(crate) fn propose<I: Instant>(
 }
 
 /// Once a reply has this size, the remaining outcomes go into the next reply. The outcome of one
-/// large renewal may have 3 MB, and a follower refuses a reply above its message size limit.
+/// large renewal may take 3 MB, and a follower refuses a reply above its message size limit.
 const REPLY_BYTES: usize = 256 << 10;
 
 /// Waits for at least one outcome, and returns the outcomes known by then as one reply. Returns

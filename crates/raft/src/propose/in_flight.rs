@@ -119,7 +119,7 @@ pub(super) async fn propose<RT: AsyncRuntime>(
         None => {
             pending
                 .fail_as_unknown(&latencies.explain("no majority confirmed the command in time"));
-            // The entry counts as in flight until the library reports its result.
+            // The entry counts as in flight until openraft reports its result.
             let _ = outcome.await;
             BatchResult::done(Target::Log)
         }
@@ -145,7 +145,7 @@ fn settle<RT: AsyncRuntime>(
             pending.fail_as_unknown("another node became the leader");
             BatchResult::refused(Target::Log, Vec::new())
         }
-        // The library returns these errors only for other calls. If one comes, the outcome is
+        // Openraft returns these errors only for other calls. If one occurs here, the outcome is
         // unknown.
         Err(
             error @ (ClientWriteError::ChangeMembershipError(_)

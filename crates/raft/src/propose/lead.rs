@@ -39,8 +39,8 @@ impl<RT: AsyncRuntime> Proposer<RT> {
             if batch.is_empty() {
                 return self.pulse(term, &summary).await;
             }
-            // The stamp must not be older than any command, so the clock is read after the batch
-            // was taken.
+            // The timestamp must not be older than any command, so the clock is read after the
+            // batch was taken.
             let at = self.advance_clock(summary.at);
             self.propose(term, self.version(&summary), at, batch).await;
         }
@@ -69,7 +69,7 @@ impl<RT: AsyncRuntime> Proposer<RT> {
         clock.stamp()
     }
 
-    /// The version of the next entry: the newest one that all members support.
+    /// The data version of the next entry: the newest one that all members support.
     fn version(&self, summary: &StateSummary) -> DataVersion {
         if summary.version == DataVersion::NEWEST {
             return summary.version;
@@ -133,7 +133,7 @@ impl<RT: AsyncRuntime> Proposer<RT> {
             return summary.at;
         }
         let newest = self.last_stamp.max(summary.at);
-        // Skip deadlines that the timestamp of an already proposed entry covers.
+        // Skip a deadline if an entry with a timestamp at or after it was already proposed.
         let deadline = summary.next_deadline.filter(|deadline| *deadline > newest);
         let interval = summary.needs_pulses.then(|| newest.plus_ms(summary.stamp_interval_ms));
         deadline.into_iter().chain(interval).min().unwrap_or(LeaseTime(u64::MAX))
@@ -148,8 +148,8 @@ impl<RT: AsyncRuntime> Proposer<RT> {
     }
 }
 
-/// Gives an entry to the consensus library, which refuses it unless this node still leads in
-/// `term`. A refused entry definitely had no effect.
+/// Gives an entry to openraft, which refuses it unless this node still leads in `term`. A refused
+/// entry definitely had no effect.
 async fn submit<RT: AsyncRuntime>(
     raft: &Raft<RT>,
     term: u64,

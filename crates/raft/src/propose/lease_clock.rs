@@ -1,10 +1,10 @@
 //! Computes lease time on the leader, from clock readings that the caller passes in.
 //!
 //! Lease time is a replicated counter of milliseconds that advances only while a leader runs. When
-//! a node applies the first entry of a new term, it takes an [`Anchor`] of the lease time and of
-//! its own clock. The new leader continues from this anchor. It never adds more time than has
-//! really passed, apart from the drift of its clock. So lease time never advances faster than real
-//! time, and never goes back.
+//! a node applies the first entry of a new term, it records the lease time and its own clock
+//! reading as an [`Anchor`]. The new leader continues from this anchor. It never adds more time
+//! than has really passed, apart from the drift of its clock. So lease time never advances faster
+//! than real time, and never goes back.
 
 use std::time::Duration;
 
@@ -18,7 +18,8 @@ use crate::state_machine::progress::Anchor;
 /// longer pause is dropped, because a leader that was frozen must not expire leases whose renewals
 /// still wait in its sockets.
 const ADVANCE_MAX: Duration = Duration::from_secs(1);
-// The proposer's longest sleep must be within the cap, or an idle leader would lose lease time.
+// The proposer's longest sleep must be well below `ADVANCE_MAX`, or an idle leader would lose lease
+// time.
 const _: () = assert!(IDLE_MAX.as_millis() * 4 <= ADVANCE_MAX.as_millis());
 
 /// The leader's lease clock. Each term has its own.
@@ -43,8 +44,8 @@ impl LeaseClock {
         self.term
     }
 
-    /// Adds the time since the last call, but at most one second. If the result is below `applied`,
-    /// the lease time of the state machine, the clock is set to `applied`.
+    /// Adds the time since the last call, but at most one second. `applied` is the lease time of
+    /// the state machine. If the clock is still behind it, the clock is set to `applied`.
     pub(crate) fn advance(&mut self, clock: Reading, applied: LeaseTime) {
         let passed = clock.leader_elapsed_since(&self.last_reading).min(ADVANCE_MAX);
         self.now = (self.now + passed.as_nanos()).max(nanos(applied));

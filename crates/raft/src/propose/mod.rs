@@ -4,8 +4,8 @@
 //! proposes it as one log entry. On a follower it forwards batches to the leader. Without a leader,
 //! commands wait in the queue for a limited time. Several batches are in flight concurrently.
 //!
-//! The task is a loop, and in each iteration [`Proposer::wait`] waits for the next event,
-//! and [`Proposer::step`] reacts to it.
+//! The task is a loop. In each iteration, [`Proposer::wait`] waits for the next event, and
+//! [`Proposer::step`] reacts to it.
 //!
 //! Two rules make timestamps safe:
 //! * A batch is timestamped *after* its last command was taken from the queue, because a timestamp
@@ -146,8 +146,8 @@ impl<RT: AsyncRuntime> Proposer<RT> {
         true
     }
 
-    /// Proposes or forwards the queued commands. Waits only for room in the consensus library's
-    /// queue, never for an outcome.
+    /// Proposes or forwards the queued commands. Waits only for space in openraft's queue, never
+    /// for an outcome.
     async fn step(&mut self) {
         let leader_view = self.replica.leader_view.now();
         match &leader_view {

@@ -121,11 +121,13 @@ impl Default for Outcomes {
     }
 }
 
-/// Frees the outcomes immediately, because the last command in flight may take seconds.
+/// Frees the buffered outcomes immediately, because a command in flight may keep the channel alive
+/// for seconds.
 impl Drop for Outcomes {
     fn drop(&mut self) {
         let closed = ChannelState { is_closed: true, ..Default::default() };
-        // The waker is dropped after the lock is released, because that can drop a task.
+        // The waker is dropped after the lock is released, because dropping a waker can drop its
+        // task.
         let _old = std::mem::replace(&mut *self.0.state.lock(), closed);
     }
 }

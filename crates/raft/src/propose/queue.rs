@@ -6,7 +6,7 @@
 //!
 //! Each of the two queues serves callers round-robin, and the connections of a caller too
 //! ([`FairQueue`]). While other connections wait, a renewal of many leases is split into parts,
-//! because as a whole it could fill a batch and delay them.
+//! because it could otherwise fill a batch and delay their commands.
 
 use std::time::Duration;
 
@@ -18,10 +18,11 @@ use tokio::sync::Notify;
 
 use super::queued::{Origin, QueuedCommand, Waiter};
 
-/// The maximum bytes of renewals per batch while clients also send other commands. Renewals are
-/// small but expensive: a full batch occupies every node for tens of milliseconds.
+/// The maximum size of the renewals in a batch, in bytes, while clients also send other commands.
+/// Renewals are small but expensive: a full batch occupies every node for tens of milliseconds.
 const RENEWAL_BYTES_MAX: usize = 16 << 10;
-/// [`RENEWAL_BYTES_MAX`] stays in force for this many batches after other commands last waited.
+/// [`RENEWAL_BYTES_MAX`] still applies for this many batches after other commands were last in the
+/// queue.
 const LIMITED_BATCHES: u32 = 64;
 
 type CommandLane<I> = FairQueue<QueuedCommand<I>>;

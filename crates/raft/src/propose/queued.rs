@@ -36,7 +36,7 @@ impl<I: Instant> Waiter<I> {
         now.saturating_duration_since(self.since) + self.before
     }
 
-    /// When the command will have waited for `timeout` in total.
+    /// The instant at which the command's total waiting time reaches `timeout`.
     pub(crate) fn deadline(&self, timeout: Duration) -> I {
         self.since + timeout.saturating_sub(self.before)
     }

@@ -37,6 +37,6 @@ pub struct AppliedBatch {
     /// The renewed leases.
     pub renewals: Renewals,
     /// Whether this process has proposed the batch as the leader. Only this field differs between
-    /// nodes. It is false in a replay, so metrics count no batch twice.
+    /// nodes. It is false when the log is replayed, so that metrics do not count a batch twice.
     pub is_proposed_here: bool,
 }

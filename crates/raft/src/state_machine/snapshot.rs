@@ -89,8 +89,8 @@ impl Document {
     }
 }
 
-/// Checks that a snapshot can be read, and returns what it covers. Does not build its state,
-/// because two states may not fit in memory.
+/// Checks that a snapshot can be read, and returns its metadata. Does not build its state, because
+/// the old and the new state may not both fit in memory.
 pub(crate) fn check(bytes: Bytes) -> Result<SnapshotMeta, BadSnapshot> {
     let Document { meta, state } = Document::open(bytes)?;
     state.as_deref().map(LeaseState::check_snapshot).transpose()?;
@@ -146,17 +146,18 @@ pub(crate) enum LoadError {
     Outdated,
 }
 
-/// The contents of a snapshot, as the consensus library passes them around.
+/// The contents of a snapshot, as openraft passes them around.
 #[derive(Debug)]
 pub(crate) enum SnapshotData {
     /// The bytes that a leader has sent.
     Received(Bytes),
-    /// The file is read only for a transfer, because the library mostly needs just the metadata.
+    /// The snapshot file. It is not read until a transfer, because openraft mostly needs just the
+    /// metadata.
     Stored(SnapshotFile),
 }
 
 impl SnapshotData {
-    /// Returns the snapshot decoded, and as bytes. The file may have a newer snapshot by now.
+    /// Returns the decoded snapshot and its raw bytes. The file may have a newer snapshot by now.
     pub(crate) fn read(self) -> Result<(Document, Bytes), LoadError> {
         match self {
             Self::Received(bytes) => Ok((Document::open(bytes.clone())?, bytes)),
@@ -183,7 +184,7 @@ impl SnapshotFile {
         self.newest.lock().clone()
     }
 
-    /// Reads and checks the snapshot on disk. Returns it decoded, and as bytes.
+    /// Reads and checks the snapshot on disk. Returns the decoded snapshot and its raw bytes.
     pub(crate) fn load(&self) -> Result<Option<(Document, Bytes)>, LoadError> {
         let disk = self.disk.lock();
         let Some(bytes) = read_checked(&**disk, FILE)? else { return Ok(None) };

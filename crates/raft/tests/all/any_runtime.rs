@@ -240,7 +240,7 @@ fn a_leader_that_can_send_but_not_receive_is_replaced_within_two_seconds() {
     }
 }
 
-/// Longer than any exchange of messages, and shorter than every timeout.
+/// A delay that is longer than any exchange of messages, and shorter than every timeout.
 const MOMENT: Duration = Duration::from_millis(20);
 
 #[test]
@@ -269,7 +269,7 @@ fn a_read_does_not_reuse_a_read_index_that_was_requested_before_it_arrived() {
 
 #[test]
 fn a_forwarded_command_has_an_unknown_outcome_if_its_response_is_lost() {
-    // Either the call or the proposal times out first.
+    // With 1 s the call times out first, and with 10 s the proposal does.
     for answer_max in [1, 10].map(Duration::from_secs) {
         SimRuntime::with_seed(1).block_on(async move {
             let timing = Timing { answer_max, ..Timing::quick() };

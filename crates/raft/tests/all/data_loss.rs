@@ -16,15 +16,15 @@ use tokio::time::timeout;
 /// Several election timeouts.
 const ELECTIONS: Duration = Duration::from_millis(2_000);
 
-/// Starts a node that has lost no data. With it there is a majority, so the cluster grants leases
-/// again.
+/// Starts a node that has lost no data. This node completes a majority, so the cluster grants
+/// leases again.
 async fn assert_recovers_with(mut cluster: Cluster, node: u64) {
     cluster.start_node(node).await;
     grant(cluster.node(node), "after", 10_000).await;
     cluster.shutdown().await;
 }
 
-/// Checks that for a while no node leads, and that no node accepts a command.
+/// Checks that no node becomes the leader for some time, and that no node accepts a command.
 async fn assert_unavailable(cluster: &Cluster) {
     let watched = cluster.others(0).into_iter().map(|id| {
         let mut status = cluster.node(id).watch_status();

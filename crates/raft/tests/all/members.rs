@@ -24,7 +24,7 @@ pub(crate) fn ids(ids: impl IntoIterator<Item = u64>) -> BTreeSet<NodeId> {
     ids.into_iter().map(NodeId).collect()
 }
 
-/// Takes one step of a change. `add` are hosts, `remove` are ids of nodes.
+/// Takes one step of a membership change. `add` lists hosts, and `remove` lists node ids.
 async fn step(
     cluster: &Cluster,
     leader: u64,
@@ -351,8 +351,8 @@ async fn a_restarted_member_accepts_a_peer_that_was_added_during_its_downtime() 
     cluster.shutdown().await;
 }
 
-/// Polls a membership change until it proposes its quorum check entry, then waits until these
-/// followers have applied that entry. The change resumes at its next poll.
+/// Polls a membership change until it proposes the entry that checks the quorum. Then waits until
+/// these followers have applied that entry. The change resumes at its next poll.
 async fn commit_the_test_entry(
     cluster: &Cluster,
     change: &mut (impl Future + Unpin),
@@ -370,7 +370,7 @@ async fn a_new_leader_completes_a_membership_change_interrupted_in_joint_consens
     let mut cluster = Cluster::start(Options { nodes: 5, ..Options::default() }).await;
     let leader = cluster.leader().await;
     let others = cluster.others(leader);
-    // The removal of a single voter has only one step.
+    // Remove two voters, because removing a single voter skips joint consensus.
     let removed = [others[0], others[3]];
     cluster.settle().await;
     let mut change = Box::pin(step(&cluster, leader, &[], &removed));

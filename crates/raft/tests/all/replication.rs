@@ -18,8 +18,8 @@ async fn every_node_accepts_commands_and_all_reach_the_same_state() {
         tokens.push(grant(cluster.node(id), &format!("r/{id}"), 10_000).await);
     }
     assert!(tokens.is_sorted_by(|a, b| a < b), "{tokens:?}");
-    // The nodes still apply pulses, each at a slightly different time. So the comparison is
-    // repeated.
+    // The nodes still apply pulses, each at a slightly different time. So repeat the comparison
+    // until their states are equal.
     let alike = async {
         loop {
             let snapshot = |id| cluster.node(id).query(|state| state.snapshot());

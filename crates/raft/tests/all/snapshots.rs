@@ -74,7 +74,7 @@ async fn a_leader_does_not_read_its_snapshot_for_a_follower_that_is_down() {
     let leader = cluster.leader().await;
     let node = cluster.node(leader);
     // Delete the snapshot file, so that reading it would crash the leader. The leader retries the
-    // transfer during the next ten entries.
+    // transfer while the next ten entries are appended.
     cluster.disks[&leader].lose("snapshot").expect("the leader has one");
     let index = node.status().applied_index.map(|index| index + 10);
     tokio::select! {
@@ -253,7 +253,7 @@ fn a_follower_seals_its_log_before_it_acknowledges_a_snapshot() {
             log.chunks(4_096).filter(|block| block.starts_with(b"LhRc\xff")).count()
         };
         let (before, from, to) = (seals(), &sim.nodes[&leader], &sim.nodes[&behind]);
-        // The follower has stored this vote already, so the vote causes no seal.
+        // The follower has stored this vote already, so it writes no seal for the vote.
         let vote = Some(pb::Vote { term: from.status().term, node_id: leader, committed: true });
         let chunk =
             pb::SnapshotChunk { vote, size: data.len() as u64, offset: 0, data: data.into() };

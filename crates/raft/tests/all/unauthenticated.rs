@@ -1,6 +1,6 @@
 //! An attacker can connect to every peer port, and knows the node id, disk id and boot id of each
 //! node, but not the cluster's secret. Before initialisation the disk ids serve as the secret, so
-//! the attacker does not know them then.
+//! the tests assume that the attacker does not know them yet.
 
 use leasehold_types::NodeId;
 use std::collections::BTreeMap;

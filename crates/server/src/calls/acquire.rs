@@ -130,8 +130,8 @@ async fn wait_for_grant(
     Ok((ClaimAnswer { valid_for_ms: deadline.since_ms(acquired_at), ..held }, revision))
 }
 
-/// Renews a new lease once if its ttl is long, and returns the new deadline. While a claim waits,
-/// its ttl is at most 30 s, and the grant does not extend that deadline.
+/// Renews a new lease once if its ttl is above 30 s, and returns the new deadline. This is needed
+/// because a waiting claim has a ttl of at most 30 s, and the grant does not extend its deadline.
 async fn renew_to_full_ttl(
     pipeline: &Pipeline,
     context: &Context,

@@ -43,7 +43,8 @@ impl Call for pb::NodeInfoRequest {
         let mut own = pipeline.node.own().clone();
         let initial = pipeline.node.initial_state();
         if initial.is_some() {
-            // With the key, an attacker could impersonate this node before it has received the log.
+            // Hide the secret key in the disk id. With the key, an attacker could impersonate this
+            // node until the node has received the log.
             own.disk_id = own.disk_id.without_key();
         }
         Ok(pb::NodeInfoResponse {
@@ -150,7 +151,8 @@ impl Call for pb::PingRequest {
             return Ok(pb::PingResponse { error: "no such member".into(), ..Default::default() });
         };
         let error = large.as_ref().err().map(ToString::to_string).unwrap_or_default();
-        // The handshake has verified the member's id, so only its disk id can mismatch.
+        // The handshake has verified the member's id, so a rejected response means that its disk id
+        // is wrong.
         let is_refused = matches!(large, Err(PeerFault::AnswerRejected { .. }));
         let reply = small.or(large);
         let answered = reply.is_ok() || is_refused;
@@ -366,8 +368,9 @@ pub(crate) fn backup_to_wire(cluster_id: String, state: &FrozenState) -> pb::Bac
     };
     let mut longest: Vec<_> = longest.into_iter().map(long_lease).collect();
     if grace_period_ms > 0 {
-        // A second restore must wait for the leases of the first lost cluster, too. No claim exists
-        // during a grace period.
+        // Report the remaining grace period as a lease, because a restore from this backup must
+        // also wait for the previous cluster's leases. The list is otherwise empty, because no
+        // claim exists during a grace period.
         let (resource, holder) =
             ("any resource".to_owned(), "clients of the previous cluster".to_owned());
         longest.push(pb::LongLease { resource, holder, ttl_ms: grace_period_ms });

@@ -146,7 +146,7 @@ async fn read_live(
         (state.revision(), state.now(), live.collect())
     };
     let (revision, now, live) = pipeline.node.query(read).await?;
-    // The first revision of a cluster has no batch, so the hub never reaches it.
+    // Do not wait in a new cluster, because no batch carries its initial revision to the hub.
     if now > LeaseTime(0) {
         let mut reached = pipeline.hub.reached();
         reached.wait_for(|it| *it >= revision).await.map_err(|_| Fault::ShuttingDown)?;

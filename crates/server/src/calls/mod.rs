@@ -1,6 +1,6 @@
-//! The transport-independent handlers of all calls. A call implements
-//! [`Call`](crate::pipeline::Call), but a command for the log implements
-//! [`LeaseCommand`](crate::pipeline::LeaseCommand).
+//! The transport-independent handlers of all calls. A request that becomes one command in the log
+//! implements [`LeaseCommand`](crate::pipeline::LeaseCommand). All other requests implement
+//! [`Call`](crate::pipeline::Call).
 
 pub(crate) mod acquire;
 pub(crate) mod admin;

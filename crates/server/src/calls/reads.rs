@@ -110,8 +110,8 @@ impl Call for pb::ListRequest {
 }
 
 /// Waits until this node's state includes every outcome that any node had returned before this
-/// call. Releases its permit early if that is slow, because permits limit CPU usage and a waiting
-/// read is idle.
+/// call. Releases the read permit early if the wait is long, because permits limit CPU usage and a
+/// waiting read is idle.
 async fn catch_up(pipeline: &Pipeline, context: &Context) -> Result<(), Fault> {
     let permit = pipeline.admission.read_turns.acquire(context.source()).await?;
     let mut barrier = std::pin::pin!(pipeline.node.barrier());
@@ -132,7 +132,7 @@ async fn read_resource(
     let name = resource.clone();
     let read = move |state: &LeaseState| {
         let name = name.as_str();
-        // A small response has up to `limit` leases, and as many lock-delays.
+        // The slot map of a small response covers up to `limit` leases and `limit` lock-delays.
         let mut budget =
             if limit == SMALL_GET_CLAIMS_MAX { 2 * limit } else { SlotMap::LEASES_MAX };
         let slot_map = state.slot_map(name, &mut budget).map(Into::into);

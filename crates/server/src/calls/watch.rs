@@ -4,8 +4,8 @@
 //! fast as its client reads, so a slow client costs no memory. If events that it still needs were
 //! dropped from the buffer, it ends with `REVISION_NOT_RETAINED`.
 //!
-//! Watches are scheduled fairly. Each runs in its own task, because a stream that its client does
-//! not read would otherwise hold its permit forever.
+//! Watches are scheduled fairly. Each runs in its own task, because otherwise a client that stops
+//! reading would keep its turn forever.
 //!
 //! A node that was removed or partitioned does not receive events, and a node with a hung disk
 //! cannot apply them. So a watch ends with `NO_LEADER` if its node has no leader for some time, or
@@ -65,8 +65,9 @@ impl Call for pb::WatchRequest {
         if start > current {
             return Err(WatchRefusal::InFuture { asked: start.0, current: current.0 }.into());
         }
-        // Smaller revisions belong to a lost cluster, and this cluster has no end events for its
-        // leases. Revision 0 is not tied to a cluster.
+        // Refuse revisions from before this cluster's first one. They belong to a lost cluster, so
+        // the watch would never see the end of that cluster's leases. Revision 0 is valid in any
+        // cluster.
         let oldest = node.initial_state().map_or(current, |state| state.revision());
         if (1..oldest.0).contains(&start.0) {
             return Err(WatchRefusal::NotRetained { asked: start.0, oldest: oldest.0 }.into());
@@ -104,7 +105,8 @@ struct Cursor {
     exact: bool,
     /// The watch has read all events up to this revision.
     read: Revision,
-    /// For a watch of one resource: a subscription to its first event after the revision.
+    /// For a watch of one resource: a revision, and a subscription to the resource's first event
+    /// after that revision.
     next_event: Option<(Revision, NextEvent)>,
     sent_at: Instant,
     cluster: watch::Receiver<Cluster>,
@@ -147,8 +149,8 @@ impl Cursor {
         Ok((events.into_iter().map(to_wire).collect(), reached))
     }
 
-    /// Skips the revisions in which a single watched resource had no event. Returns whether the hub
-    /// has more to read.
+    /// Returns whether the hub has more to read. A watch of one resource first skips the revisions
+    /// in which that resource had no event.
     async fn is_behind(&mut self) -> Result<bool, Fault> {
         loop {
             // Mark the revision as seen before reading, so that a batch that arrives during the

@@ -76,8 +76,8 @@ pub struct Config {
 impl Config {
     /// Reads and checks a config, without any other effect.
     ///
-    /// # Errors
-    /// [`ConfigError`], with the file or the variable and, for a bad value, its key.
+    /// # Errors [`ConfigError`], which names the file or the environment variable, and the key of a
+    /// bad value.
     pub fn load(sources: &ConfigSources) -> Result<Self, ConfigError> {
         load_config::<sections::RawConfig, _>(sources)
     }

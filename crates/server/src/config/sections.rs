@@ -64,7 +64,7 @@ impl From<&Config> for RawConfig {
 }
 
 /// One thread is the fastest for clients that use streams, because the state machine is a single
-/// task. Many clients with unary calls gain from a second thread.
+/// task. A second thread helps if many clients make unary calls.
 pub(super) const RUNTIME_THREADS: usize = 1;
 
 /// Timeouts and intervals of one node. Lease decisions do not depend on them.
@@ -147,6 +147,7 @@ impl From<&Settings> for RawCluster {
     }
 }
 
-/// The default log filter. It hides the consensus library, which logs its whole state at `info` and
-/// every unanswered message at `warn`. The node itself logs which peers are unreachable or refused.
+/// The default log filter. It hides most output of openraft, which logs its whole state at `info`
+/// and every unanswered message at `warn`. The node itself logs which peers are unreachable or
+/// refused.
 pub(super) const LOG_FILTER: &str = "info,openraft=error,openraft::raft=off";

@@ -15,7 +15,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_millis(250);
 /// The delay before retrying a read that no leader has confirmed.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// The keys of `[cluster]` that the file or a variable sets, with their values.
+/// The keys of `[cluster]` that the config file or an environment variable sets, with their values.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ExplicitSettings(Table);
 
@@ -40,8 +40,8 @@ impl ExplicitSettings {
         format!("\n{comment}[cluster]\n{}", self.0)
     }
 
-    /// Compares the configured settings with the node's local state, so no leader is needed. Empty
-    /// without a cluster.
+    /// Compares the configured settings with the node's local state, so no leader is needed. The
+    /// result is empty if the node belongs to no cluster.
     pub(crate) async fn compare(&self, node: &Node) -> Vec<ConfiguredSetting> {
         if self.0.is_empty() {
             return Vec::new();
@@ -74,11 +74,13 @@ impl ExplicitSettings {
         }
     }
 
-    /// All configured keys, ordered so that the cluster accepts each change in turn.
+    /// Compares all configured keys with `settings`. The result is ordered so that an operator can
+    /// apply the changes one after another.
     fn compare_with(&self, mut settings: Settings) -> Vec<ConfiguredSetting> {
         let effective = settings_as_text(&settings);
         let mut written = Vec::from_iter(self.0.iter().map(|(name, value)| (name, text(value))));
-        // `ttl_min` and `ttl_max` limit each other, so a refused change can succeed later.
+        // Sort refused changes last. They may succeed after the others, because `ttl_min` and
+        // `ttl_max` limit each other.
         written.sort_by_cached_key(|(name, value)| with_setting(&settings, name, value).is_err());
         let compare = |(name, configured): (&String, String)| {
             let changed = with_setting(&settings, name, &configured).map(|next| settings = next);

@@ -35,7 +35,8 @@ struct Grpc(Arc<Pipeline>);
 
 type Reply<T> = Result<Response<T>, Status>;
 
-/// Implements a service. The methods in the list go to [`Pipeline::call`]. Other items follow it.
+/// Implements a gRPC service. The listed methods are routed to [`Pipeline::call`]. Hand-written
+/// methods can follow the list.
 macro_rules! routes {
     ($service:ident { $($method:ident: $input:ty,)* } $($items:tt)*) => {
         #[tonic::async_trait]

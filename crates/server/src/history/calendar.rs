@@ -3,8 +3,8 @@
 //! Lease time pauses without a leader, so no single offset converts it. The calendar has a list of
 //! offsets, each for a range of lease time. The offsets are derived from batch arrival times.
 //!
-//! A batch can arrive late, as in a replay, but never early. So a later batch with a smaller offset
-//! corrects the earlier ones.
+//! A batch can arrive late, as in a replay, but never early. So if a later batch has a smaller
+//! offset, that offset replaces the earlier ones.
 
 use std::collections::VecDeque;
 
@@ -12,10 +12,10 @@ use leasehold_types::LeaseTime;
 
 /// Offsets that differ by less than this share a range.
 pub(super) const JITTER_MS: i64 = 100;
-/// A range accepts batches for this long. After that only large errors are corrected, because
-/// otherwise a leader with a fast clock would shift all past timestamps.
+/// A range stays open for new batches this long. After that, only large errors in its offset are
+/// corrected, because otherwise a leader with a fast clock would shift all past timestamps.
 const OPEN_MS: u64 = 60_000;
-/// The oldest range is dropped above this number, which is enough for 45 days.
+/// Maximum number of ranges, enough for 45 days. Above it, the oldest range is dropped.
 const RANGES_MAX: usize = 1 << 16;
 
 /// A range of lease time with one offset. It starts where the previous range ends.

@@ -2,7 +2,7 @@
 //!
 //! The file is kept after loading, so a crash loses only the records since the last clean shutdown.
 //! The file is optional, and is ignored if it is damaged. Its first item is a [`FileHeader`]. One
-//! item for each record follows, with lease times.
+//! item for each record follows. The times in the records are lease times.
 
 use leasehold_api::kind_from_wire;
 use leasehold_api::pb::admin::v1 as pb;
@@ -24,7 +24,7 @@ struct FileHeader {
     revision: u64,
     #[prost(message, repeated, tag = 3)]
     calendar: Vec<Range>,
-    /// Here, `until_ms` and the gaps of missing leases are in lease time.
+    /// Unlike in a response, `until_ms` and the gaps with `leases_missing` are in lease time.
     #[prost(message, required, tag = 4)]
     history: pb::HistoryResponse,
     /// For each resource group, its label and the end time of its last dropped record.
@@ -38,7 +38,8 @@ impl History {
         let view = self.view();
         let (state, labels) = (&view.state, self.monitor.prefixes.labels());
         let mut records: Vec<_> = state.rings.iter().flat_map(|ring| &ring.records).collect();
-        // Sorts across resource groups, because the prefixes may differ after a restart.
+        // Sorts the records of all resource groups together, because the groups may be configured
+        // differently after a restart.
         records.sort_by_key(|record| record.ended);
         let missing = state.missing.iter();
         let missing = missing.map(|(from, to)| pb::Gap {

@@ -4,9 +4,9 @@
 //! events that it applies. Records have lease times, which the [`calendar`] converts for a
 //! response.
 //!
-//! All other times are measured on `CLOCK_BOOTTIME`, anchored to the wall clock at startup. A
-//! response adds any wall-clock steps since then, so correcting the clock also corrects past
-//! timestamps.
+//! All other times are measured on `CLOCK_BOOTTIME`, anchored to the wall clock at startup. If the
+//! wall clock has been stepped since then, a response adds that step. So correcting the clock also
+//! corrects past timestamps.
 
 mod calendar;
 mod file;
@@ -33,7 +33,8 @@ const PAUSE_MIN: Duration = Duration::from_secs(1);
 const LATENCY_MIN: Duration = Duration::from_millis(250);
 /// The time in which a follower usually notices that its leader is gone.
 const LEADER_LOSS_DETECTION_MS: u64 = 2_000;
-/// Expired and force-released leases get an extra 1/N of `history_records_max`.
+/// In addition to `history_records_max` released leases, the history keeps `history_records_max /
+/// LOST_LEASES_DIVISOR` expired and force-released leases.
 const LOST_LEASES_DIVISOR: usize = 20;
 
 /// A lease that has ended.
@@ -99,20 +100,24 @@ struct State {
     calendar: Calendar,
     /// Two rings per resource group: one for released leases, and one for all others.
     rings: Vec<Ring>,
-    /// The history has every change up to this one, apart from `missing`.
+    /// The revision and lease time up to which the history is complete, except for the ranges in
+    /// `missing`.
     reached: (Revision, LeaseTime),
-    /// The time of the first event, if the history begins with it. Zero after a restart.
+    /// The lease time of the cluster's first batch, if the history begins with that batch. Zero
+    /// after a restart.
     first: Option<LeaseTime>,
-    /// The ranges of lease time whose events a snapshot has replaced.
+    /// The ranges of lease time whose events this node has missed, for example because it installed
+    /// a snapshot.
     missing: VecDeque<(LeaseTime, LeaseTime)>,
     /// Periods in which this node was paused, down, or still without a leader after a restart. An
     /// ongoing period ends at `u64::MAX`.
     downtimes: VecDeque<pb::Gap>,
-    /// While the node knows a leader, the last span ends at `u64::MAX`.
+    /// The period of each known leader. The current leader's period ends at `u64::MAX`.
     leaders: VecDeque<pb::LeaderSpan>,
     forced: VecDeque<pb::ForcedRelease>,
     slow: VecDeque<pb::SlowSpan>,
-    /// The last late renewal of some live leases, and the milliseconds since the previous renewal.
+    /// Live leases that were renewed late. Each has the lease time of its last late renewal, and
+    /// how long the lease had then gone without a renewal, in ms.
     late: BTreeMap<RequestId, (LeaseTime, u64)>,
 }
 
@@ -198,8 +203,8 @@ impl History {
     }
 
     /// Every node logs a lost lease, because the leader can crash before it has logged the loss.
-    /// Only the `leader`'s log line is guaranteed to have the correct timestamp, because other
-    /// nodes may replay the log.
+    /// Only the line with `leader` set is sure to have the correct timestamp, because other nodes
+    /// may apply the Raft entry much later.
     fn log(&self, record: &Record, leader: bool) {
         let (Record { names, ttl_ms, .. }, token) = (record, record.token.get());
         let (resource, holder) = (names.resource(), names.holder());
@@ -239,7 +244,8 @@ impl History {
     /// Records a leader change, or the loss of the leader.
     pub(crate) fn on_leader(&self, leader: Option<&Member>, term: u64) {
         let (now_ms, State { leaders, downtimes, .. }) = (self.now_ms(), &mut *self.state.lock());
-        // After a pause, a node needs a moment to notice that its leader is gone.
+        // After a pause, `on_pause` assumes that the leader is unchanged. Drop that span if the
+        // leader changes right afterwards, because the node was only slow to notice the change.
         let last_two = leaders.iter().rev().zip(leaders.iter().rev().skip(1)).next();
         let is_resumed = last_two.is_some_and(|(last, before)| {
             last.term == before.term
@@ -293,7 +299,7 @@ impl History {
         }
     }
 
-    /// Keeps the reason for a forced release, because the log does not have it.
+    /// Records the reason for a forced release, because the Raft log does not contain it.
     pub(crate) fn on_forced_release(&self, forced: pb::ForcedRelease) {
         push_bounded(&mut self.state.lock().forced, forced);
     }
@@ -335,7 +341,7 @@ impl View<'_> {
             to_ms: self.to_unix_ms(gap.to_ms),
             leases_missing: false,
         };
-        // A history that starts with the cluster's first event is complete.
+        // Omit downtimes before the cluster's first batch, because no event was missed in them.
         let State { first, reached, downtimes, .. } = &*self.state;
         let unknown = if reached.1 == LeaseTime(0) { u64::MAX } else { 0 };
         let first_ms = first.map_or(unknown, |at| self.time_of(at) + calendar::JITTER_MS as u64);

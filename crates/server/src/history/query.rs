@@ -31,8 +31,8 @@ impl History {
             since_ms,
             until_ms: view.time_of(state.reached.1),
             gaps: gaps.filter(|gap| gap.from_ms < gap.to_ms && is_asked(gap)).collect(),
-            // Explaining why a lease ended needs the leaders since its last renewal, up to a day
-            // earlier.
+            // Include the leaders of the previous 24 h. A lease's last renewal can be that old, and
+            // the leaders since then help to explain its end.
             leaders: view.leaders().filter(|it| it.to_ms + DAY_MS >= request.from_ms).collect(),
             slow: view.slow_spans().filter(|it| it.to_ms + DAY_MS >= request.from_ms).collect(),
             forced_releases: forced.cloned().collect(),

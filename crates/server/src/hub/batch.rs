@@ -9,7 +9,7 @@ use leasehold_types::{Event, RequestId, Revision};
 /// A batch with at most this many events has no index, because reading them all is faster.
 const UNINDEXED_EVENTS_MAX: usize = 16;
 
-/// Claims, sorted by request id. Each has the revision after which its events are wanted.
+/// Claims, sorted by request id. Each has a start revision: the subscriber wants only later events.
 pub(super) type Claims = [(RequestId, Revision)];
 
 /// The events after this revision. The first one is found by binary search, because a watch may

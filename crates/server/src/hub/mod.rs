@@ -167,8 +167,8 @@ impl Replay {
         Self { state: HubState { observer, ..HubState::new(events_max) }, feed }
     }
 
-    /// Runs `start`, and processes its changes whenever it yields. Buffering all replayed events
-    /// would take several times the memory of the log itself.
+    /// Runs `start`, which starts the node, and processes the replayed changes whenever it yields.
+    /// Buffering all replayed events would take several times the memory of the log itself.
     pub(crate) async fn follow<T>(&mut self, start: impl Future<Output = T>) -> T {
         let mut start = pin!(start);
         poll_fn(|context| {
@@ -324,7 +324,7 @@ mod tests {
         assert!(state.ring.read(Revision(49)).is_err() && state.ring.read(Revision(50)).is_ok());
     }
 
-    /// The state of a new hub after these changes went through a feed of capacity `room`.
+    /// The state of a new hub that has received these changes through a channel of capacity `room`.
     fn replayed(room: usize, changes: Vec<Change>) -> HubState {
         let (feed, heard) = tokio::sync::broadcast::channel(room);
         for change in changes {

@@ -20,8 +20,8 @@ const PLACES: u16 = 2_000;
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// The next event of the claim in each of these places, in one batch. If it `is_lost`, the hub
-    /// does not get it.
+    /// A batch with the next event of the claim in each of these places. If `is_lost` is set, the
+    /// hub does not get the batch.
     Batch { places: Vec<u16>, is_lost: bool },
     /// A snapshot replaces the state.
     Snapshot,

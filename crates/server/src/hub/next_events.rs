@@ -1,5 +1,5 @@
-//! Wakes the watches of one resource at its next event. So thousands of observers cost nothing
-//! while other resources change.
+//! Wakes the watches of one resource at its next event. So changes of other resources do not wake
+//! thousands of idle watches.
 
 use std::collections::BTreeMap;
 
@@ -9,8 +9,8 @@ use tokio::sync::watch;
 /// Below this number of resources, dropped watches are not swept from the index.
 const SWEEP_MIN: usize = 1_024;
 
-/// `None` until the resource has an event. Then a revision before that event, from which the watch
-/// can resume.
+/// A notification of a resource's next event. It is `None` until that event, and then holds the
+/// revision just before the event. The watch resumes from there.
 pub(crate) type NextEvent = watch::Receiver<Option<Revision>>;
 
 #[derive(Debug, Default)]

@@ -50,7 +50,7 @@ impl Subscriber {
     }
 
     pub(super) fn send(&self, event: &Event) {
-        // A client can change its note any number of times, which would fill the queue.
+        // Note changes are not pushed, because a client could fill the unbounded queue with them.
         if matches!(event.kind, EventKind::NoteSet { .. }) {
             return;
         }

@@ -217,8 +217,8 @@ mod tests {
         tokio::time::timeout(Duration::from_secs(20), future).await.expect("in time")
     }
 
-    /// Creates a claim that outlasts the test. The result reports 400 ms instead, so that it is
-    /// renewed soon.
+    /// Creates a claim that outlasts the test. The result reports a ttl of only 400 ms, so that the
+    /// claim is renewed soon.
     async fn claim(node: &Node, request: u8) -> ClaimAnswer {
         let soon = LeaseTtl::from_ms(400).expect("a ttl");
         let acquire = Command::Acquire(Acquire {

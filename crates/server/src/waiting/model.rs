@@ -16,8 +16,8 @@ const TTL_MAX_MS: u64 = 30_000;
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// A new call of this client waits for its claim. If the claim is new, this much of its ttl is
-    /// spent.
+    /// A new call of this client waits for its claim. If the claim is new, `spent_percent` of its
+    /// ttl has already elapsed.
     Call { client: u8, ttl_ms: u64, spent_percent: u32 },
     /// One of the calls ends.
     Leave(prop::sample::Index),

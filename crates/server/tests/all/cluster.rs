@@ -268,8 +268,8 @@ async fn a_node_without_a_quorum_returns_an_error_and_is_unhealthy() {
     })
     .await;
     cluster.stop(1).await.expect("a clean shutdown");
-    // The remaining node alone has no majority, so this node cannot transfer leadership. It must
-    // stop anyway.
+    // This node cannot transfer leadership, because the last other node has no majority alone. It
+    // must stop anyway.
     cluster.stop(2).await.expect("an end");
     eventually("unhealthy", async || {
         (health(&cluster).await? == ServingStatus::NotServing).then_some(())

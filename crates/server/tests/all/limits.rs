@@ -1,4 +1,4 @@
-//! Tests of the limits on clients without a lease that share an address with a holder.
+//! Tests of the limits, when a lease holder shares its address with clients that hold no lease.
 
 use futures_util::future::join_all;
 use leasehold_api::pb::lease::v1 as pb;
@@ -62,7 +62,8 @@ async fn an_evicted_client_keeps_its_place_in_the_queue() {
         let (_connection, mut evicted) = enqueue("evicted").await;
         let (mut client, closed) = enqueue("closed").await;
         while let Ok(Some(_)) = evicted.next().await {}
-        // This session ends last, so a withdrawal of the first claim would precede its own.
+        // This session ends after the evicted one. So if the node withdrew both claims, the claim
+        // "evicted" would leave the queue first.
         closed.close().await;
         let queue = eventually("a claim is withdrawn", async || {
             Some(get(&mut client, "r").await.queue).filter(|queue| queue.len() < 2)

@@ -141,7 +141,8 @@ async fn a_disconnect_ends_only_the_waiting_claims_whose_last_request_was_on_tha
     drop(old);
     call.abort();
 
-    // All claims have the same ttl, so an expiry would end the live claims before the claim "dead".
+    // The claim "dead" was renewed last, and all claims have the same ttl. So if it leaves the
+    // queue before the live claims, it was withdrawn and has not just expired.
     wait_for_queue_length(&client, "r", 2).await;
     let state = get(&mut client, "r").await;
     assert_eq!(Vec::from_iter(state.queue.iter().map(|it| &it.holder)), ["renewed", "repeated"]);
@@ -281,7 +282,7 @@ async fn a_lease_survives_a_broken_session() {
     let (mut session, _) = Session::open(&mut cluster.lease(0)).await;
     let lease = lease_of(session.ask(Command::Acquire(Box::new(acquire_long("r")))).await);
     drop(session);
-    // The node has ended the first session by now, or evicts it.
+    // Either the node has already ended the first session, or the new session evicts it.
     let (mut session, _) = Session::open(&mut cluster.lease(0)).await;
     let renew = pb::RenewRequest { tokens: vec![lease.token], request_ids: vec![] };
     assert!(matches!(session.ask(Command::Renew(renew)).await, Message::Renewed(_)));

@@ -150,7 +150,7 @@ async fn revoking_a_permission_cancels_waiting_claims_but_keeps_leases() {
         sessions.push((session, pb::RenewRequest { tokens: Vec::new(), request_ids }));
     }
     let (closed, renewal) = sessions.pop().unwrap();
-    // Otherwise the claims would end with their session.
+    // Renew the claims on another connection, so that closing their session does not withdraw them.
     client.renew(renewal.clone()).await.unwrap();
     closed.close().await;
     let entries = async || cluster.status(0).await.unwrap().last_log_index;

@@ -320,7 +320,8 @@ async fn a_waiting_call_above_the_limit_is_refused_as_not_applied() {
     let full = client.acquire(acquire_waiting("r")).await.expect_err("full");
     assert_eq!((full.code(), reason(&full)), (tonic::Code::ResourceExhausted, "QUEUE_FULL"));
     assert!(problem(&full).surely_not_applied());
-    // A retry without `wait` also needs a permit. But it was applied, and its claim is queued.
+    // A retry without `wait` also fails to get a permit. But its outcome is unknown, because its
+    // claim is already queued.
     assert_eq!(reason(&within(client.acquire(retry)).await.expect_err("full")), "OUTCOME_UNKNOWN");
     assert_eq!(get(&mut client, "r").await.queue_length, 1);
     waiting.abort();

@@ -39,7 +39,7 @@ pub(super) struct Group<B> {
     pub(super) resets: Vec<(String, u64)>,
     /// The number of accepted writes.
     pub(super) writes: u64,
-    /// The bytes of values that the database will write.
+    /// Total size of the values that the database will write, in bytes.
     pub(super) bytes: u64,
     resources_max: usize,
 }
@@ -94,7 +94,7 @@ impl<B: Base> Group<B> {
         self.value(resource, key).map_or_else(|| self.base.stat(resource, key), |it| Ok(it.stat))
     }
 
-    /// An upper limit for the bytes that an effect adds to this transaction.
+    /// An upper bound on the number of bytes that an effect adds to this transaction.
     pub(super) fn growth(&self, effect: &Effect<'_>) -> u64 {
         let Some((write, stats)) = &effect.values else { return 0 };
         let counted =

@@ -37,7 +37,8 @@ pub(crate) type AnyError = Box<dyn std::error::Error + Send + Sync>;
 /// that is not yet durable. Requests are scheduled fairly by `source`.
 #[tonic::async_trait]
 pub(crate) trait Engine: Debug + Send + Sync {
-    /// Identifies the database, so that clients notice if their stores have different ones.
+    /// Identifies the database, so that a client notices if its store endpoints serve different
+    /// databases.
     fn database_id(&self) -> u64;
 
     /// Applies a request. Fails with `QUEUE_FULL` immediately if too many requests wait. Dropping
@@ -55,16 +56,16 @@ pub(crate) trait Engine: Debug + Send + Sync {
 
     async fn read(&self, source: Source, query: Arc<Query>) -> Result<Lookup, Problem>;
 
-    /// Tries a read as part of the next group commit. `None` if [`Self::read`] must do it, for
-    /// example because its page is large.
+    /// Tries to serve a read in the next group commit. `None` means: use [`Self::read`] instead,
+    /// for example because the page is large.
     async fn read_in_group(&self, _: Source, _: &Arc<Query>) -> Result<Option<Page>, Problem> {
         Ok(None)
     }
 
     async fn counters(&self, source: Source) -> Result<Counters, Fault>;
 
-    /// Checks that the database can be read now, or written. Returns the cluster that the store is
-    /// bound to. Changes nothing.
+    /// Checks that the database is readable or, with `for_writes`, writable. Returns the cluster
+    /// that the store is bound to. Changes nothing.
     async fn probe(&self, source: Source, for_writes: bool) -> Result<Option<ClusterId>, Problem>;
 
     /// The main limits, and how much of each is in use.

@@ -2,9 +2,9 @@
 //! the connections of each caller: see [`FairQueue`].
 //!
 //! Unary calls and streamed writes have separate queues. If its queue is full, a call is refused
-//! immediately, but a streamed write waits. If it were refused and the next write accepted, the
-//! client could not retry it, because its sequence would be stale. Each stream may queue one write
-//! even if the queue is full, so that a flood of other writes cannot block it.
+//! immediately, but a streamed write waits. If a write were refused and the next one accepted, a
+//! retry of the first would fail with a stale sequence. Each stream may queue one write even if the
+//! queue is full, so that a flood of other writes cannot block it.
 //!
 //! Large and small requests have separate queues too. One transaction takes only a few large
 //! requests, but up to a thousand small ones. So large requests hardly delay small ones.
@@ -34,7 +34,7 @@ const GROUP_BYTES_LARGE: u64 = 1 << 20;
 /// A transaction that has reached this size takes no more requests, because even a small one can
 /// rewrite long values.
 pub(super) const GROUP_BYTES_MAX: u64 = 4 << 20;
-/// A caller with fewer queued bytes is not refused because of the backlog of others.
+/// A caller that has queued fewer bytes than this is exempt from `backlog_bytes_max`.
 const BACKLOG_BYTES_MIN: usize = 1 << 20;
 
 /// A queued request.
@@ -76,7 +76,7 @@ impl Job {
     }
 }
 
-/// The future outcome of a queued request.
+/// The pending outcome of a queued request.
 #[derive(Debug)]
 pub(crate) struct PendingOutcome(oneshot::Receiver<Result<WriteResult, Problem>>);
 
@@ -183,8 +183,9 @@ impl Sender {
     }
 
     /// Queues a streamed write, and waits while the queue is full. A stream switches between the
-    /// small-write and large-write queues only when it has no writes in flight. So it drains before
-    /// a large write, and again after its last large write has completed.
+    /// small-write and large-write queues only when it has no writes in flight. So a large write
+    /// waits until the earlier small ones are answered. Small writes join the large-write queue
+    /// while a large one is unanswered.
     pub(super) async fn stream(
         &self,
         source: Source,

@@ -21,7 +21,7 @@ use crate::engine::queue::{PendingOutcome, StreamState};
 use crate::pipeline::{Pipeline, RequestInfo};
 use crate::rules;
 
-/// Writes of one stream that were read but not yet answered.
+/// Limit on the writes of one stream that were read but not yet answered.
 const IN_FLIGHT_MAX: usize = 256;
 /// The memory charged to the connection for the response to each in-flight write.
 const BYTES_PER_RESPONSE: usize = 1 << 10;

@@ -208,7 +208,7 @@ impl Call for pb::HistoryRequest {
     type Operation = Self;
     type Response = pb::HistoryResponse;
 
-    /// The history of one resource needs the permission only for this resource.
+    /// A request for the history of one resource needs permission only for that resource.
     fn authorize(&self, context: &Context, _: &Protection) -> Result<(), AccessRefusal> {
         context.authorize(if self.exact { &rpcs::GET } else { &Self::RPC }, &self.prefix)
     }
@@ -235,7 +235,7 @@ impl Operation for pb::HistoryRequest {
             .call
             .keep_until_answered(context.call.acquire_response_permit(&pipeline.reads).await?);
         let (stale, now_ms) = (pipeline.stale.lock(), pipeline.monitor.clock.wall_clock_ms());
-        // A late write arrives after its lease has ended, so `to_ms` does not limit the refusals.
+        // Ignores `to_ms`, because a stale write is refused only after its lease has ended.
         let is_asked =
             |it: &&pb::StaleRefusal| it.time_ms >= self.from_ms && self.covers(&it.resource);
         Ok(pb::HistoryResponse {

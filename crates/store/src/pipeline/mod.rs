@@ -90,7 +90,7 @@ pub(crate) struct RequestInfo {
 
 impl RequestInfo {
     pub(crate) fn of(message: Option<&impl Call>) -> Self {
-        // The name was not checked yet, and can be as long as a message.
+        // The resource name is not validated yet, and can be as long as a message.
         let fenced = message
             .and_then(Call::fenced_resource)
             .filter(|it| it.len() <= RESOURCE_NAME_BYTES_MAX);
@@ -109,7 +109,7 @@ pub(crate) struct Pipeline {
     fenced_reads: FairSemaphore,
     diagnoses: FairSemaphore,
     backups: Quota,
-    /// Writes and reads that were refused as stale since the start.
+    /// Number of writes and reads that were refused as stale since the process started.
     stale_refused: AtomicU64,
     stale: Mutex<StaleRefusals>,
 }
@@ -160,7 +160,8 @@ impl Pipeline {
         self.finish::<C>(context, ticket, audit, answer)
     }
 
-    /// Copies the expected cluster into the request, because the engine checks it in a transaction.
+    /// Copies the expected cluster id into the request, because the engine checks it in a
+    /// transaction.
     pub(crate) fn prepare<C: Call>(
         &self,
         context: &Context,
@@ -229,7 +230,7 @@ impl Operation for Request {
 impl Operation for Prune {
     type Answer = PruneResult;
 
-    /// Audits only the first step, because a large prune has thousands.
+    /// Audits only the first step, because a large prune has thousands of steps.
     fn audit(&self, context: &Context) -> Option<AuditGuard> {
         let details = format!("below token {}", self.floor);
         self.after

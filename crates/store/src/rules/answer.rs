@@ -64,8 +64,8 @@ impl From<DataRefusal> for StoreRefusal {
                 Self::VersionMismatch { mutation, key, expected_version, actual_version }
             }
             DataRefusal::ValueTooLarge { key, bytes, limit } => {
-                // Only the limit's value is stored. It identifies the limit, because the two limits
-                // are distinct constants.
+                // Only the limit's value is stored. The value identifies the limit, because the two
+                // possible limits have different, constant values.
                 let is_of_one_value = limit == STORE_VALUE_BYTES.value as u64;
                 let limit = if is_of_one_value { STORE_VALUE_BYTES } else { STORE_WRITTEN_BYTES };
                 Self::ValueTooLarge { key, bytes, reached: limit.reached() }

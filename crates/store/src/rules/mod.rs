@@ -176,7 +176,7 @@ pub(crate) fn decide<'a>(
         }
     }
     if mark == record.mark {
-        // The response to the write that set the high-water mark.
+        // Keeps the stored response to the write that set the high-water mark.
         new.answer = record.answer.clone();
     }
     let record = (new.mark != record.mark || values.is_some()).then_some(new);

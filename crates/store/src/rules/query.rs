@@ -8,7 +8,7 @@ use leasehold_types::{
 
 use super::request::Request;
 
-/// The first keys of a resource that are at least `from`, above `after` and below `end`.
+/// A range query: the first keys of a resource that are >= `from`, > `after` and < `end`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Query {
     pub(crate) resource: ResourceName,

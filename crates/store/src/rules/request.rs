@@ -53,7 +53,7 @@ pub(crate) struct PruneResult {
 }
 
 impl PruneResult {
-    /// `examined` has the resources of one step, in order.
+    /// `examined` lists the resources that this step has examined, in order.
     pub(crate) fn new(examined: &[String], deleted: usize) -> Self {
         let next = examined.get(Prune::MARKS_MAX - 1).cloned().unwrap_or_default();
         Self { deleted: deleted as u64, kept: (examined.len() - deleted) as u64, next }
@@ -63,8 +63,8 @@ impl PruneResult {
 /// A request to lower a high-water mark.
 ///
 /// The operator has first read `resets` and `from`, and then acquired the resource with the token
-/// `to`. If neither has changed since then, the resource was locked all the time. So every token
-/// that the store has accepted is smaller than `to`.
+/// `to`. If neither `resets` nor `from` has changed since then, the forged mark has blocked the
+/// resource all the time. So every valid token that the store has accepted is smaller than `to`.
 #[derive(Clone, Debug)]
 pub(crate) struct Reset {
     pub(crate) resource: String,
@@ -87,7 +87,7 @@ impl Request {
         if let Self::Write(write) = self { &write.mutations } else { &[] }
     }
 
-    /// Whether the request stores no bytes of values.
+    /// Whether the request adds no value data to the store.
     pub(crate) fn adds_no_data(&self) -> bool {
         self.mutations().iter().all(|mutation| mutation.kind == MutationKind::Delete)
     }

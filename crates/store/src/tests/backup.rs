@@ -141,7 +141,7 @@ async fn a_restored_store_has_the_values_of_the_backup_and_refuses_all_earlier_t
     store.close().expect("closes");
     crate::verify(&config(&new)).expect("is consistent");
 
-    // A supervisor has started an unbound store there.
+    // Restores into a directory in which a supervisor has already started an unbound store.
     let again = dir.path().join("again");
     drop(crate::engine::redb::open::open_directory(&again, &options()).expect("opens"));
     restore(&config(&again), &mut input(&file), token(11), None).expect("restores");

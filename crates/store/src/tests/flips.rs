@@ -7,7 +7,7 @@ use super::random::Random;
 use super::*;
 use crate::engine::redb::database_file::WAL_BYTES;
 
-/// How opening the store dealt with a flipped bit.
+/// The result of opening the store with a flipped bit.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Verdict {
     /// The store refused to open.

@@ -143,7 +143,8 @@ impl Model {
                 (Some(outcome.clone()), mutations.unwrap_or_default().into());
         }
         self.highest_token = self.highest_token.max(after.token);
-        // Otherwise the store writes no row. The next write still skips to `first_revision`.
+        // The store writes a row only if the mark was raised or a write was applied. Without a row,
+        // the next write still skips to `first_revision`.
         let is_raised = (after.token, after.sequence) != (mark_token, mark_sequence);
         if is_raised || (mutations.is_some() && outcome.is_ok()) {
             self.resources.insert(name.to_owned(), after);
@@ -285,7 +286,8 @@ fn request() -> impl Strategy<Value = Request> {
     )
 }
 
-/// A group of requests that are applied together: mostly up to `most` of [`request`], or a prune.
+/// A group of requests that are applied together: usually up to `most` from [`request`], sometimes
+/// a prune.
 pub(super) fn group(most: usize) -> impl Strategy<Value = Vec<Request>> {
     let prefix = prop::sample::select(vec!["", "r", "r/", "r/1", "r/2", "s"]);
     prop_oneof![

@@ -171,7 +171,7 @@ fn the_commit_marker_detects_a_rolled_back_database() {
         let error = verify(&config(dir.path())).expect_err("lacks a commit");
         assert!(matches!(error, OpenError::Behind { .. }), "{error}");
     }
-    // This is what the error message tells the operator to do.
+    // Deletes the commit marker, as the error message advises.
     fs::remove_file(directory::commit_marker(dir.path())).expect("is there");
     let mut store = open_directory(dir.path(), &with_floor(9)).expect("opens");
     assert_eq!(apply(&mut store, write("r", 8, 2, [])), below_floor(8, 9));

@@ -179,7 +179,7 @@ async fn open_streams(target: Target, method: &'static str) -> Outcome<()> {
     let mut wire = RawClient::open(&target, target.leader()).await?;
     let mut streams = Vec::new();
     for _ in 0..10_000 {
-        // A session stays open for more messages, but a watch begins with exactly one.
+        // A session keeps its request stream open, but a watch sends exactly one message.
         streams.push(match method {
             HEALTH_WATCH => wire.send(method, &()).await?,
             _ => {

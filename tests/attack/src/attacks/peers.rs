@@ -30,7 +30,7 @@ pub(super) struct SpoofedIdentity {
 impl SpoofedIdentity {
     pub(super) fn of(node_id: u64) -> Self {
         const INCARNATION: u64 = 1_000;
-        // Twelve bytes for each of the last 128 incarnations.
+        // The boot history has twelve bytes for each of the last 128 incarnations.
         let past = Bytes::from(vec![7; 128 * 12]);
         let random = || Bytes::copy_from_slice(&fastrand::u128(..).to_be_bytes());
         Self {
@@ -142,7 +142,8 @@ fn pairs(nodes: usize) -> impl Iterator<Item = (usize, usize)> {
         .flat_map(move |to| (0..nodes).filter(move |from| *from != to).map(move |from| (to, from)))
 }
 
-/// Calls all nodes before their cluster is initialised, without the ids of their disks.
+/// Sends forged votes and entries to the nodes of a new cluster before it is initialised. `cluster
+/// init` must still succeed.
 pub(crate) async fn prevent_init(target: Target) -> Outcome<()> {
     let directory = target.cluster.setup.directory.join("initialisation");
     std::fs::create_dir_all(&directory)?;

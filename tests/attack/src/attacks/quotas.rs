@@ -92,7 +92,7 @@ pub(crate) async fn fill_a_queue(target: Target) -> Outcome<()> {
     let held: LeaseGuard = client.acquire(RESOURCE).await?;
     let queue = |target: Target, _| async move {
         let mut wire = RawClient::open(&target, target.leader()).await?;
-        // Over HTTP, each claim needs a call that waits.
+        // Over HTTP, each waiting claim needs its own open call.
         if target.protocol == Protocol::Http {
             let mut calls = Vec::new();
             for _ in 0..2 * WAITERS_MAX {

@@ -1,4 +1,4 @@
-//! Large renewals, as fast as the node accepts them.
+//! Sends large renewals as fast as the node accepts them.
 
 use std::net::SocketAddr;
 use std::time::Duration;

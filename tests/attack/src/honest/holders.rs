@@ -87,8 +87,8 @@ pub(super) async fn acquire(
 }
 
 /// Releases a lease through the library, and records the call in the history. The library releases
-/// a lost lease by itself. Such a release can have begun at `believed_ns`, when the lease was last
-/// known to be held.
+/// a lost lease by itself, so that release is recorded as starting at `believed_ns`, when the lease
+/// was last known to be held.
 pub(super) async fn release(context: &Context, guard: LeaseGuard, believed_ns: u64) {
     let journal = &context.journal;
     let now_ns = journal.now();

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 /// Number of requests in one window. The 99th percentile of a window is its third largest latency.
 const WINDOW: usize = 200;
 
-/// The result if too few requests were answered.
+/// The p99 that is reported if too few requests were answered.
 const NEVER: Duration = Duration::from_secs(3_600);
 
 /// The latencies, shared by the clients and the trial.

@@ -49,7 +49,7 @@ pub(crate) struct HarmCriteria {
     pub(crate) answers: bool,
 }
 
-/// What all honest clients share.
+/// The state that all honest clients share.
 #[derive(Clone, Debug)]
 struct Context {
     journal: Journal,

@@ -73,7 +73,8 @@ impl Logs {
             Stderr::FullDisk => fill(File::options().append(true).open(&process.log_file)?),
             Stderr::ClosedPipe => drop(state.readers.remove(&process.name)),
             Stderr::UnreadPipe => {
-                // Opens the pipe a second time, because the daemon's own end must still block.
+                // Opens the pipe a second time, because the daemon's own descriptor must stay in
+                // blocking mode.
                 let path = format!("/proc/self/fd/{}", state.readers[&process.name].as_raw_fd());
                 let nonblocking = OFlags::NONBLOCK.bits().cast_signed();
                 fill(File::options().write(true).custom_flags(nonblocking).open(path)?);

@@ -35,7 +35,7 @@ pub(super) async fn one_way(testbed: &mut Testbed) -> Outcome<()> {
     hold(testbed, "partitions one way", &pairs).await
 }
 
-/// Separates two groups of nodes that can still reach each other through one node.
+/// Separates two groups of nodes. One node stays connected to both groups.
 pub(super) async fn bridge(testbed: &mut Testbed) -> Outcome<()> {
     let hosts = shuffled_nodes(testbed);
     let (left, rest) = hosts.split_at(hosts.len() / 2);

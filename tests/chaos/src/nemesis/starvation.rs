@@ -1,7 +1,7 @@
 //! Starves a node of CPU time.
 //!
-//! SIGSTOP holds the process for most of every 100 ms. A CPU quota of the kernel would do the same,
-//! but it is not available on every machine.
+//! SIGSTOP pauses the process for most of every 100 ms. A CPU quota of the kernel would do the
+//! same, but it is not available on every machine.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Reads the changes of a data directory from the log of strace.
+//! Reads the changes to a data directory from the strace log.
 //!
 //! Only the calls that our daemons make are supported. Any other call that could change a file
 //! there is an error, because a replay without it would prove nothing.

@@ -29,8 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(40);
 /// The timeout for an expected state. It is generous, because only failing runs reach it.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Room for two segments of the log, which grow to 64 MiB each, but small enough to be filled
-/// quickly.
+/// Large enough for two log segments of up to 64 MiB each, but small enough to fill quickly.
 const SMALL_DISK_MEBIBYTES: u32 = 160;
 
 /// All parts of a run. They are dropped in the order of the fields: processes before the network.

@@ -135,7 +135,8 @@ impl Script {
                     return Err("the daemon does not respond".into());
                 }
                 Ok(Err(_)) | Err(_) => {
-                    // A daemon that has acknowledged a request must remember its cluster.
+                    // Initialises the daemon only if it has acknowledged nothing. Otherwise it must
+                    // remember its cluster.
                     if kept.is_empty() {
                         self.init(&channel).await;
                     }

@@ -2,9 +2,9 @@
 //!
 //! A lock without a queue is an ephemeral node, which is created and deleted. A second client gets
 //! the error that the node exists. A lock with a queue follows the recipe in ZooKeeper's
-//! documentation, like Curator. Each client creates an ephemeral node with the next number below
-//! the lock. The smallest number holds the lock. Every other client watches the node before its
-//! own, and looks again when that node is gone.
+//! documentation, like Curator. Each client creates an ephemeral sequential node as a child of the
+//! lock's node. The client with the smallest number holds the lock. Every other client watches the
+//! node before its own, and looks again when that node is gone.
 //!
 //! Clients share sessions. A session is one connection on which requests are pipelined. So a few
 //! sessions with many clients take fewer system calls than one session for each client. There are

@@ -26,7 +26,7 @@ const PING_EVERY: Duration = Duration::from_secs(10);
 /// Maximum number of requests that are written together.
 const WRITE_BATCH_MAX: usize = 1_024;
 
-// Operations and reserved request numbers of the protocol.
+// Opcodes and reserved request numbers (xids) of the protocol.
 const CREATE: i32 = 1;
 const DELETE: i32 = 2;
 const GET_DATA: i32 = 4;

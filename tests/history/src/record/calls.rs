@@ -14,7 +14,7 @@ pub struct Acquire {
     pub request_id: String,
     /// The requested resource.
     pub resource: String,
-    /// The longest wait in milliseconds. 0 means not to wait.
+    /// Maximum time to wait in the queue, in milliseconds. With 0, the claim does not wait.
     #[serde(default)]
     pub wait_ms: u64,
     /// The kind of the claim, its slot and its lock-delay.
@@ -54,7 +54,7 @@ pub struct ClaimState {
     pub revision: Option<u64>,
 }
 
-/// One item of a call to renew, by token or by request id.
+/// The renewal of one claim, by token or by request id. One call can renew several claims.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Renew {

@@ -40,7 +40,7 @@ pub enum EventKind {
     NoteSet,
     /// The client released or cancelled the claim.
     Released,
-    /// The claim's deadline or its wait time is over.
+    /// The claim's ttl or its wait limit has run out.
     Expired,
 }
 
@@ -52,7 +52,7 @@ pub struct WatchedRange {
     pub client: String,
     /// The prefix of the watched resources.
     pub prefix: String,
-    /// The revision before the range.
+    /// The range starts after this revision.
     pub after_revision: u64,
     /// The last revision of the range.
     pub through_revision: u64,

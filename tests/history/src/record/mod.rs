@@ -64,7 +64,8 @@ impl fmt::Display for Token {
 pub enum Record {
     /// A call to claim a resource.
     Acquire(Acquire),
-    /// One item of a call to renew. The items of one call are separate lines with the same times.
+    /// The renewal of one claim. A call that renews several claims has one line for each, with the
+    /// same times.
     Renew(Renew),
     /// A call to end a lease by its token.
     Release(Release),
@@ -76,8 +77,8 @@ pub enum Record {
     List(List),
     /// An event that a watch delivered.
     Event(Event),
-    /// A range of revisions in which a watch delivered every event. An event that is missing did
-    /// not happen.
+    /// A range of revisions in which a watch delivered every event. If an event in this range is
+    /// not in the history, it did not happen.
     Watched(WatchedRange),
     /// An interval in which a client believed that it held its lease.
     Belief(Belief),

@@ -38,7 +38,7 @@ pub enum Mutation {
     Put {
         /// The key.
         key: String,
-        /// The value, or a text that represents it.
+        /// The value, or a substitute such as its hash.
         value: String,
     },
     /// Appends to a value.

@@ -130,9 +130,9 @@ impl KeyHistory<'_> {
         }
     }
 
-    /// Checks a read that found nothing. Either the last write before it was a deletion, or a
-    /// deletion may have come later. `fenced_off` is the last version written with a token below
-    /// the read's token, with its line.
+    /// Checks a read that found nothing. This is valid only if the last write before the read
+    /// deleted the key, or if a later deletion may have taken effect in time. `fenced_off` is the
+    /// last version written with a token below the read's token, with its line.
     fn check_missing_key(
         &self,
         title: &str,

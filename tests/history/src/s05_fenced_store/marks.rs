@@ -26,8 +26,8 @@ impl FencedCall<'_> {
         (self.token, self.sequence, self.line)
     }
 
-    /// Whether the store has raised the mark to this token. It also does so for some refused
-    /// writes.
+    /// Whether the store has raised the mark to this token. Some refused writes raise the mark,
+    /// too.
     fn raised(&self) -> bool {
         let refused = self.refused.map(|refused| refused.reason.as_str());
         self.outcome_kind == OutcomeKind::Ok

@@ -1,4 +1,4 @@
-//! Rule (a): tokens in the order of the resource's revisions.
+//! Rule (a): in the order of a resource's revisions, the accepted tokens never decrease.
 
 use std::collections::BTreeMap;
 

@@ -3,13 +3,13 @@
 //! The search uses only the responses of calls, not revisions and events. It looks for an order of
 //! the calls in which a sequential lease server gives the same responses. Each call must take
 //! effect between its invocation and its response. The algorithm is Wing and Gong's (1993). As Lowe
-//! (2017) proposes, it remembers the configurations that it has seen. A configuration has a bit for
-//! each call and the state of the model. Resources are independent (Herlihy and Wing, 1990). The
-//! search is limited, because it takes exponential time in the worst case.
+//! (2017) proposes, it remembers the configurations that it has seen. A configuration is the set of
+//! calls that have begun, plus the state of the model. Resources are independent (Herlihy and Wing,
+//! 1990). The search is limited, because it takes exponential time in the worst case.
 //!
-//! The search tests the fast checks. They find more, because they know revisions. The search is
-//! simpler, because it only needs a model of the server. If only the search finds an error, the
-//! fast checks have a gap. Two gaps are intended:
+//! The search is a cross-check of the fast checks, which `check` runs. The fast checks find more
+//! errors, because they use revisions. The search is simpler, because it only needs a model of the
+//! server. If only the search finds an error, the fast checks have a gap. Two gaps are intended:
 //! - a `HELD` without a token or a `WAIT_OVER`, for a resource that no client can have held. The
 //!   fast checks have nothing to compare it with.
 //! - a claim that no client in the history requested. The fast checks assume a client that was not
@@ -81,7 +81,8 @@ fn search_one(calls: &ResourceCalls) -> Verdict {
     Verdict::NotLinearizable
 }
 
-/// The earliest response of a call that is not finished. `None` if all answered calls are finished.
+/// The earliest response time among the calls that are not yet fully linearized. `None` if none of
+/// them has a response.
 fn first_outstanding_response(calls: &ResourceCalls, here: &Configuration) -> Option<u64> {
     let outstanding = calls.calls.iter().enumerate().filter(|(at, call)| {
         let has_begun = here.begun & (1 << at) != 0;

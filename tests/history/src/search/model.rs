@@ -203,12 +203,12 @@ impl State {
         true
     }
 
-    /// A renewal does not change how long a claim waits.
+    /// Returns whether the claim is waiting. A renewal does not change how long a claim waits.
     fn prolong_waiter(&mut self, claim: usize, _valid_until_ns: u64) -> bool {
         self.waiter(claim).is_some()
     }
 
-    /// Whether the lease has this token. If its token is not known yet, it becomes this one.
+    /// Whether the lease has this token. If the lease's token is still unknown, sets it to `token`.
     fn match_token(&mut self, token: Token) -> bool {
         let Some(holder) = &mut self.holder else { return false };
         if holder.token.is_none() {
@@ -233,7 +233,7 @@ impl State {
 }
 
 impl Waiter {
-    /// Adds a call to a waiting claim. Two calls with contradicting results cannot both be right.
+    /// Adds a call to a waiting claim. Returns false if its result is impossible for this claim.
     fn join(&mut self, valid_until_ns: u64, answer: AcquireResult) -> bool {
         if let AcquireResult::Held(_) = answer {
             return false;

@@ -79,8 +79,8 @@ fn the_fast_checks_and_the_exhaustive_search_accept_valid_histories() {
     assert!(gave_up.get() * 100 <= cases, "{} of {cases} too large to search", gave_up.get());
 }
 
-/// The history without refusals that contain neither revision nor holder. Only the search can
-/// detect that such a refusal is wrong.
+/// Removes the refusals that have neither a revision nor a holder. Only the search can detect that
+/// such a refusal is wrong.
 fn without_bare_refusals(records: &[Record]) -> History {
     let is_bare = |record: &&Record| {
         let Record::Acquire(call) = record else { return false };

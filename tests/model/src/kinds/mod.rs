@@ -1,4 +1,4 @@
-//! The third model: one resource with claims of all kinds, lock-delays, and a fenced store.
+//! The lease-kinds model: one resource with claims of all kinds, lock-delays, and a fenced store.
 //!
 //! [`leasehold_core::LeaseState`] and [`leasehold_fence::Mark`] make all decisions. Claims are
 //! created, renewed, ended and expired in any order, but only a few exist at a time. One former
@@ -28,7 +28,7 @@ pub struct Config {
     pub name: &'static str,
     /// A one-line description.
     pub description: &'static str,
-    /// The change to the protocol, if any.
+    /// The mutant (a deliberate change to the protocol), if any.
     pub mutant: Mutant,
     /// Maximum number of claims and lock-delays at a time.
     pub claims: usize,

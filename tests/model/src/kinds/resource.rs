@@ -14,7 +14,7 @@ use crate::coverage::{CoveragePoint, CoverageSet};
 use crate::model::{ModelState, ProtocolModel};
 use crate::mutant::Mutant;
 
-/// The length of a ttl and of a lock-delay.
+/// The length of a ttl and of a lock-delay, in ticks.
 const TICKS: u64 = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -58,7 +58,7 @@ enum Phase {
 struct LateWrite {
     token: FencingToken,
     slot: Option<u32>,
-    /// A later holder has used the same data.
+    /// Whether a later holder has accessed the same data since this write was sent.
     is_overtaken: bool,
 }
 

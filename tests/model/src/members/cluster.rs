@@ -34,7 +34,7 @@ pub(crate) struct Entry {
 #[derive(Clone, Debug)]
 pub(crate) struct Node {
     pub(crate) disk: Disk,
-    /// Whether this node is the leader of its persisted term. It may have been replaced without
+    /// Whether this node is the leader of its persisted term. It may have been deposed without
     /// knowing it.
     pub(crate) leads: bool,
     /// As leader: how many entries each node has acknowledged.

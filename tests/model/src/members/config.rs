@@ -9,7 +9,7 @@ pub struct Config {
     pub name: &'static str,
     /// A one-line description.
     pub description: &'static str,
-    /// The change to the protocol, if any.
+    /// The mutant (a deliberate change to the protocol), if any.
     pub mutant: Mutant,
     /// Number of nodes.
     pub nodes: usize,
@@ -23,7 +23,8 @@ pub struct Config {
     pub entries: usize,
     /// Maximum number of membership entries in a log. A complete change needs two.
     pub changes: usize,
-    /// If not 0, a disk can be copied and restored, and started up to this many times.
+    /// Maximum number of starts of the node whose disk is copied. With 0, no disk is copied or
+    /// restored.
     pub starts: u64,
     /// Maximum number of disks that are wiped.
     pub emptied: usize,

@@ -188,7 +188,7 @@ impl Cluster {
         self.nodes[node].disk = std::mem::take(&mut copy.disk);
         (copy.report, copy.is_restored) = (DiskReport::first(), true);
         self.restart(node);
-        // Even a node that all peers refuse persists its votes for itself.
+        // The node writes to its disk even if all peers refuse it, because it votes for itself.
         self.record_write(node);
     }
 

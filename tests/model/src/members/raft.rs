@@ -1,4 +1,4 @@
-//! Elections, replication and membership changes, by the rules of the consensus library.
+//! Elections, replication and membership changes, as openraft performs them.
 
 use crate::coverage::CoveragePoint;
 use crate::members::cluster::{
@@ -17,7 +17,7 @@ impl Voters {
         self.old != self.new
     }
 
-    /// Whether the nodes are a majority of each set.
+    /// Whether `nodes` contains a majority of both the old and the new voters.
     fn have_majority(self, nodes: NodeSet) -> bool {
         is_majority(self.old, nodes) && is_majority(self.new, nodes)
     }

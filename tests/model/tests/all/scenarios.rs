@@ -4,7 +4,8 @@
 
 use leasehold_model::{Mutant, SearchLimits, mutant_cases, search};
 
-/// Number of states to search in the unchanged protocol. Each of these bugs needs fewer.
+/// Number of states to search in the unchanged protocol. Each of these bugs is found within fewer
+/// states.
 const STATES: usize = 40_000;
 
 fn assert_violates(mutant: Mutant, promise: &str) {

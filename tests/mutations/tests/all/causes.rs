@@ -6,7 +6,7 @@ use std::path::Path;
 
 use leasehold_mutations::sources;
 
-/// The texts of errors that quote their source.
+/// The error messages that include the text of their source error.
 fn quoting(source: &str) -> Vec<&str> {
     let errors = source.split("#[error(").skip(1).filter_map(|rest| rest.split_once(")]\n"));
     let quotes = |(text, item): (&str, &str)| {

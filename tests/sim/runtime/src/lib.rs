@@ -60,8 +60,8 @@ impl AsyncRuntime for SimRuntime {
         time::reset();
         RANDOM.set(SmallRng::seed_from_u64(self.seed));
         let mut builder = tokio::runtime::Builder::new_current_thread();
-        // Tokio's fairness counts polls, and an unbiased `select!` makes that count random. So the
-        // event interval and the budgets of tasks are switched off.
+        // Disable tokio's event interval and cooperative task budgets. Both count polls, and an
+        // unbiased `select!` makes that count random.
         builder.event_interval(u32::MAX).on_thread_park(time::advance);
         builder.build().expect("a runtime without drivers builds").block_on(unconstrained(future))
     }

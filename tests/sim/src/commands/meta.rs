@@ -1,4 +1,4 @@
-//! `leasehold-sim meta`: tests whether each seed gives the same run in two processes.
+//! `leasehold-sim meta`: a determinism test. Each seed must give the same run in two processes.
 
 use std::ops::Range;
 use std::path::PathBuf;

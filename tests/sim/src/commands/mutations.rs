@@ -1,5 +1,5 @@
 //! `leasehold-sim mutations`: tests whether every known bug is detected. Some bugs must be detected
-//! by a certain oracle.
+//! by a specific oracle.
 
 use std::ops::Range;
 use std::path::PathBuf;

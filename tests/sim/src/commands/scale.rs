@@ -1,5 +1,5 @@
-//! `leasehold-sim scale`: measures latency and throughput for different round trips, members and
-//! clients.
+//! `leasehold-sim scale`: measures latency and throughput for different round-trip times, cluster
+//! sizes and numbers of clients.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -41,7 +41,7 @@ pub(crate) struct ScaleArgs {
 const ROUND_TRIPS: [Duration; 3] =
     [Duration::from_micros(200), Duration::from_millis(2), Duration::from_millis(50)];
 
-/// The numbers of members and clients, for each round trip.
+/// The (members, clients) pairs that are measured for each round-trip time.
 const SIZES: [(u64, u64); 7] = [(3, 1), (3, 16), (3, 64), (3, 256), (5, 64), (7, 64), (3, 1_024)];
 
 pub(crate) fn run(args: &ScaleArgs) -> ExitCode {

@@ -43,9 +43,9 @@ pub(crate) struct AckLog {
     claims: BTreeMap<RequestId, AckedClaim>,
     /// Resources with a request whose effects are not yet fully known.
     open: BTreeSet<ResourceName>,
-    /// The largest token in a response.
+    /// The largest token in any response so far.
     pub(crate) token: u64,
-    /// The largest revision in a response.
+    /// The largest revision in any response so far.
     pub(crate) revision: u64,
 }
 

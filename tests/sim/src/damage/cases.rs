@@ -25,7 +25,8 @@ pub(crate) struct SamplingRates {
     pub(crate) power_cuts_every: usize,
 }
 
-/// Selects the three-node or the single-node fixture. The variant names seed random streams.
+/// Selects the three-node or the single-node fixture. The variant names are part of the random
+/// seeds, so renaming one changes the cases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ClusterSize {
     Three,
@@ -41,7 +42,7 @@ pub(crate) struct Case {
     pub(crate) damage: Damage,
 }
 
-/// In files up to this size, every bit is a candidate.
+/// In files up to this size, every bit is a candidate for a flip.
 const SMALL_BYTES: usize = 512;
 
 /// All cases for one fixture.

@@ -77,7 +77,7 @@ impl Cluster {
         self.hooks.insert(node, hook);
     }
 
-    /// The disk id that the node takes if it finds an empty disk.
+    /// Sets the disk id that the node uses if it starts on an empty disk.
     pub(crate) fn set_fresh_disk(&mut self, node: u64, disk_id: DiskId) {
         self.fresh_disk.insert(node, disk_id);
     }
@@ -192,7 +192,7 @@ impl Cluster {
         }
     }
 
-    /// Waits for a serving leader that a majority follows. Ignores the node `not`.
+    /// Waits for a serving leader that a majority follows. The node given in `not` is excluded.
     pub(crate) async fn leader(&self, not: Option<u64>) -> Result<u64, String> {
         let found = poll_until(|| {
             let statuses: Vec<(u64, NodeStatus)> =

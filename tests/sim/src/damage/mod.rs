@@ -6,8 +6,8 @@
 //! outcome. The store is tested in the same way (`store`). `mutation` has planted bugs that these
 //! tests must detect.
 //!
-//! Not covered: two faults at once, except a power cut of all nodes. `tests/sim/damage.md` says
-//! what is assumed of a disk, and which damage looks like a torn write.
+//! Not covered: two faults at once, except a power cut of all nodes. `tests/sim/damage.md` lists
+//! the expected outcome for each file and kind of damage.
 
 mod ack_log;
 mod cases;

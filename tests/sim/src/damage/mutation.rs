@@ -97,7 +97,8 @@ impl Mutation {
     }
 }
 
-/// Wipes a disk, but keeps its identity and the length of its log. Peers know both.
+/// Wipes a disk, but keeps its identity and the length of its log. Peers would notice a change in
+/// either.
 fn keep_identity(image: &mut DiskImage, node: u64, before: &DiskImage) {
     let disk = DiskImage::default().disk(0);
     let mount = disk.mount();

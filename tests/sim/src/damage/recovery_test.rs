@@ -3,8 +3,8 @@
 //! The damage is *detected* if the damaged node refuses to start or stops, and its error names the
 //! file and what to do. It is also detected if the peers refuse the node. The damage is *harmless*
 //! if the node takes part and has lost nothing. Then every acknowledged claim is found through this
-//! node, tokens grow, and all replicas are identical. In both cases the cluster must serve.
-//! Everything else is a violation.
+//! node, tokens grow, and all replicas are identical. In both cases the cluster must stay
+//! available. Everything else is a violation.
 //!
 //! The damaged node and the lagging node start first, and an up-to-date node starts late. So silent
 //! data loss on the damaged node spreads to the majority, where the test finds it.
@@ -41,8 +41,8 @@ pub(crate) struct RecoveryTest {
     /// The node that starts late.
     pub(crate) late: Option<u64>,
     pub(crate) acks: AckLog,
-    /// Whether to test the other nodes too if the damaged node refuses to start. Most cases skip
-    /// this, because the result is always the same.
+    /// Whether to go on and test the other nodes after the damaged node has refused to start. Most
+    /// cases skip this, because the result is always the same.
     pub(crate) checks_peers: bool,
 }
 

@@ -23,7 +23,7 @@ pub enum Depth {
     Full,
     /// Every seventh bit flip and truncation length, and all other cases.
     Sample,
-    /// A few cases of each kind, without a minimum. For builds with debug assertions.
+    /// A few cases of each kind, without a minimum count. For builds with debug assertions.
     Few,
 }
 

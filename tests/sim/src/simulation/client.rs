@@ -126,7 +126,7 @@ async fn prune(
     const PREFIXES: [&str; 6] = ["", "raced/", "raced/", "raced/file", "raced/pool", "counter/"];
     while !ending.load(Ordering::Relaxed) {
         process::sleep(Duration::from_millis(rng.u64(..2_000))).await;
-        // A prune that fails may have raised its floor, or may still do so.
+        // A failed prune may have raised the floor, or may still raise it.
         if let Ok(pruned) = admin.prune(&store, PREFIXES[rng.usize(..PREFIXES.len())]).await {
             let (deleted, is_held_back) = (pruned.deleted, pruned.oldest_lease.is_some());
             reporter.emit(SimEvent::Pruned { deleted, is_held_back });

@@ -76,8 +76,8 @@ impl MachineClocks {
         self.change(|state| state.suspended = suspended);
     }
 
-    /// Freezes the virtual machine from outside, or continues it. Its clocks do not count this
-    /// time.
+    /// Freezes or resumes the virtual machine, as a hypervisor does. All its clocks stop while it
+    /// is frozen.
     pub(crate) fn freeze(&self, frozen: bool) {
         self.change(|state| state.frozen = frozen);
     }

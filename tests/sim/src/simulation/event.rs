@@ -38,13 +38,14 @@ pub(crate) enum SimEvent {
     /// The durable entry of each voter at a log index that was just applied. During a membership
     /// change, there is one list per voter set.
     LogsOnDisk { index: u64, logs: Vec<Vec<(u64, DurableEntry)>> },
-    /// A node's client services lagged, and missed changes.
+    /// A node's client-facing services lagged behind its state machine, and missed changes.
     FellBehind { node: u64 },
     /// The role or the term of a node has changed.
     RoleChanged { node: u64, term: u64, role: Role, applied: Option<u64>, serves: bool },
     /// A client got a lease.
     Leased { lease: Weak<LeaseGuard> },
-    /// A client recorded what it did. Each journal belongs to one run of a client's process.
+    /// A client has written a history record. `journal` identifies the incarnation of the client's
+    /// process.
     Recorded { journal: u64, record: Record },
     /// The fault-free period begins or ends.
     FaultFree { is_fault_free: bool },

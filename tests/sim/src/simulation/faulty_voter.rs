@@ -40,8 +40,8 @@ impl FaultyVoter {
         }
     }
 
-    /// The latest requested vote, if its term is later than the leader's. It makes the leader step
-    /// down.
+    /// The latest requested vote, if its term is later than the leader's. Reporting this vote makes
+    /// the leader step down.
     fn newer_vote(&self, leader: Option<pb::Vote>) -> Option<pb::Vote> {
         let asked = *self.asked.lock();
         asked.filter(|_| term(asked) > term(leader))
@@ -70,7 +70,8 @@ impl PeerHandler for FaultyVoter {
                 let why = "the node ignores vote requests".to_owned();
                 ready(Err(PeerFault::NoAnswer { why })).boxed()
             }
-            // In a leadership transfer, a node votes although it still trusts its leader.
+            // Disguise the request as a leadership transfer, because then the node votes although
+            // it still hears from its leader.
             (VoterBug::IgnoresLeader, PeerRequest::Vote(request)) => {
                 self.note(request.vote);
                 let request = pb::VoteRequest { leadership_transfer: true, ..request };

@@ -20,7 +20,8 @@ use leasehold_testkit::clients::WorkloadConfig;
 
 impl World {
     pub(crate) fn start_node(&mut self, id: u64) {
-        // Machine 1 initialises the cluster, at each start until there is a leader.
+        // Machine 1 tries to initialise the cluster at each start, until the cluster has had a
+        // leader.
         let initialises = (id == 1 && self.leaderships() == 0)
             .then(|| initial_members(self.plan.initial_members));
         let (plan, reporter, network) = (&self.plan, self.reporter.clone(), self.network.clone());

@@ -1,6 +1,6 @@
 //! Reads from a node's disk which log entries would survive a power failure. The production code
-//! reads the records, but this file replays them itself, so that it does not repeat a mistake of
-//! the log store.
+//! reads the records, but this file replays them itself, so that a bug in the log store cannot
+//! affect the result.
 
 use std::collections::BTreeMap;
 

@@ -41,7 +41,8 @@ pub(crate) struct ProcessConfig {
     pub(crate) config: NodeConfig,
     /// The limits of the client services.
     pub(crate) limits: NodeLimits,
-    /// Maximum number of changes by which the client services may lag before they miss some.
+    /// Capacity of the queue of applied changes for the client services. If they lag further, they
+    /// miss changes.
     pub(crate) service_lag_max: usize,
     pub(crate) boot: BootId,
     pub(crate) fresh_disk: DiskId,

@@ -32,7 +32,7 @@ pub(crate) struct InjectorState {
     old_marks: BTreeMap<String, (u64, u64)>,
     /// The first response to a Get of each resource.
     reads: BTreeMap<String, lease::GetResponse>,
-    /// The last request id in a session.
+    /// The last request id seen on any session.
     request_id: Bytes,
 }
 
@@ -246,7 +246,7 @@ const fn is_store_bug(mutation: Mutation) -> bool {
     )
 }
 
-/// Changes all messages in a frame. The gRPC library puts only whole messages into a frame.
+/// Changes all messages in a frame. tonic never splits a message across frames.
 pub(super) fn rewrite<M: prost::Message + Default>(
     mut data: Bytes,
     mut change: impl FnMut(&mut M),

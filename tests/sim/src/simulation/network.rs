@@ -1,7 +1,8 @@
 //! The simulated network, with delays, message loss and partitions.
 //!
-//! Each directed link and each pipe has its own random generator, because tokio wakes the receivers
-//! of a watch in random order. There are two ways to send:
+//! Each directed link and each pipe has its own random generator. A shared one would not be
+//! deterministic, because tokio wakes the receivers of a watch channel in random order. There are
+//! two ways to send:
 //!
 //! * A single message is delayed. It can be lost, or arrive twice.
 //! * A [`pipe`] is one direction of a connection. It delivers its items in order, each of them
@@ -69,7 +70,7 @@ pub(crate) struct NetworkStats {
     pub(crate) duplicated: u64,
     /// Messages between nodes, including lost ones.
     pub(crate) between_nodes: u64,
-    /// Connections and calls that clients began.
+    /// Connection attempts and calls by clients.
     pub(crate) client_dials: u64,
     /// Messages on slow links.
     pub(crate) on_slow_links: u64,
@@ -109,7 +110,7 @@ struct State {
     close_waiters: BTreeMap<(Host, Host), Vec<oneshot::Sender<()>>>,
     /// Hosts whose replies to single messages are dropped.
     drops_replies: BTreeSet<Host>,
-    /// How often the connections of each path were broken.
+    /// Number of times that the connections of each path were broken.
     breaks: BTreeMap<(Host, Host), u64>,
     paths: BTreeMap<(Host, Host), fastrand::Rng>,
     stats: NetworkStats,
@@ -311,7 +312,7 @@ impl Network {
         drop(forgotten);
     }
 
-    /// Registers the session of a client with a node, until the result is dropped.
+    /// Registers the session of a client with a node, until the returned guard is dropped.
     pub(crate) fn begin_session(&self, client: Host, node: Host) -> Session {
         let mut state = self.state.lock();
         state.sessions_begun += 1;

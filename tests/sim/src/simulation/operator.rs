@@ -32,7 +32,7 @@ pub(crate) struct Operator {
     change: Option<MembershipChange>,
     /// The target voters of the last change, if the operator abandoned it.
     abandoned: Option<BTreeSet<NodeId>>,
-    /// Number of changes that were begun.
+    /// Number of membership changes started so far.
     begun: u64,
     /// Nodes that were removed. Their disks are useless.
     removed: BTreeSet<NodeId>,
@@ -102,7 +102,7 @@ impl World {
         Some(self.plan_change(BTreeMap::from([(id, new)]), BTreeSet::from([old])))
     }
 
-    /// Adds all spare machines, or removes as many members.
+    /// Adds all spare machines, or removes `SPARES` members.
     fn resize(&mut self) -> Option<MembershipChange> {
         let is_time =
             self.plan.resizes && !self.faults_are_over() && self.operator.rng.u8(0..8) == 0;
@@ -152,7 +152,8 @@ impl World {
         MembershipChange { add, remove, after }
     }
 
-    /// Asks the leader for the next step, or sometimes another node, which refuses.
+    /// Asks the leader for the next step of the change. Sometimes asks another node instead, which
+    /// refuses.
     fn request_change(&mut self) {
         let Some(change) = self.operator.change.clone() else { return };
         let running = self.machines.values().filter_map(|machine| {
@@ -215,7 +216,7 @@ impl World {
         }
     }
 
-    /// Whether no change is in flight, and none is due.
+    /// Whether no membership change is in progress, and none is due.
     pub(crate) fn members_are_settled(&self) -> bool {
         let replaces_later = |due: &Action| matches!(due, Action::Replace(_));
         self.operator.change.is_none()
@@ -223,7 +224,7 @@ impl World {
             && self.machines.values().all(|machine| machine.replaces.is_none())
     }
 
-    /// The current change, for the report of a failure.
+    /// The pending membership change, for failure reports.
     pub(crate) fn pending_change(&self) -> String {
         format!("{:?}", self.operator.change)
     }

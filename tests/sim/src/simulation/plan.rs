@@ -32,7 +32,7 @@ pub enum FaultClass {
     Pause,
     /// A machine is suspended: `MONOTONIC` stops, `BOOTTIME` does not.
     Suspend,
-    /// A virtual machine is frozen from outside. All its clocks stop.
+    /// A virtual machine is frozen by its hypervisor. All its clocks stop.
     Freeze,
     /// All nodes lose power at once.
     Blackout,
@@ -127,7 +127,7 @@ pub enum Mutation {
     ApplicationNeverChecks,
     /// A client's request ids repeat.
     RequestIdsRepeat,
-    /// A node ends a client's claims when their connection breaks.
+    /// A node ends a client's claims when the client's connection breaks.
     NodeCancelsWhenAConnectionBreaks,
     /// A wiped node restarts with its old identity, so its peers cannot notice the loss.
     WipedNodeKeepsItsIdentity,
@@ -141,7 +141,7 @@ pub enum Mutation {
     StoreAnswersBeforeSync,
     /// The store's reads do not raise the mark.
     StoreReadsRaiseNothing,
-    /// The store refuses a write, but answers that it was accepted.
+    /// The store refuses a write, but reports success.
     StoreSaysYesToStale,
     /// The store returns a value with a different token than it was written with.
     StoreKeepsAnotherToken,
@@ -159,7 +159,7 @@ pub enum Mutation {
     VotesDeposeALeader,
     /// Lease time does not advance at the start of a leader's term.
     NewLeaderCountsLate,
-    /// A node keeps renewing a client's claims after their connection broke.
+    /// A node keeps renewing a client's claims after the client's connection broke.
     NodeRenewsForTheDead,
     /// Ended request ids are remembered for an hour, whatever the setting says.
     EndedIdsStay,
@@ -245,7 +245,8 @@ pub(crate) struct Plan {
     pub(crate) limits: Limits,
     /// The limits of the client services.
     pub(crate) services: NodeLimits,
-    /// Maximum number of changes by which a node's client services may lag before they miss some.
+    /// Capacity of the queue of applied changes for a node's client services. If they lag further,
+    /// they miss changes.
     pub(crate) service_lag_max: usize,
     /// Maximum number of requests in each queue of the store.
     pub(crate) store_queue_max: usize,
@@ -347,7 +348,7 @@ impl Plan {
         }
     }
 
-    /// The plan of a slow scenario, which has the default config and brings its own clients and
+    /// The plan of a slow scenario, which has the default config and defines its own clients and
     /// faults.
     pub(crate) fn slow(seed: u64, world: SlowScenario) -> Self {
         let plan = Self::new(seed, None, &FaultClass::all().collect());

@@ -1,8 +1,9 @@
 //! Simulated processes, which can be paused, resumed and killed.
 //!
-//! The simulated runtime knows only tasks, and never drops one. Here, every task belongs to a
-//! process. The tasks of a stopped process are not polled until the process continues. The tasks of
-//! a killed process are dropped wherever they wait, because SIGKILL can end a process at any point.
+//! The simulated runtime has tasks but no processes, and cannot abort a task. Here, every task
+//! belongs to a process. The tasks of a stopped process are not polled until the process continues.
+//! The tasks of a killed process are dropped wherever they wait, because SIGKILL can end a process
+//! at any point.
 //!
 //! [`ProcessRuntime`] is the runtime for the production code. A new task belongs to the process of
 //! the task that starts it. Only the simulator starts tasks in other processes, with [`spawn_in`].

@@ -1,5 +1,5 @@
-//! Measures clusters without faults, for different round trips, members and clients: the statistics
-//! of `docs/scale.md`.
+//! Measures clusters without faults, for different round-trip times, cluster sizes and numbers of
+//! clients. The results are in `docs/scale.md`.
 //!
 //! In virtual time, computation is free. The results reflect only round trips, fsyncs and queueing,
 //! so the rates are upper bounds. The benchmarks measure CPU cost.
@@ -32,7 +32,7 @@ pub struct BenchConfig {
     pub nodes: u64,
     /// Number of clients. Each acquires and releases one lease after the other.
     pub clients: u64,
-    /// Round trip between any two machines.
+    /// Round-trip time between any two machines.
     pub round_trip: Duration,
     /// Interval between the leader's heartbeats. The election timeouts are 3 and 6 times as long,
     /// as in the default timing.
@@ -71,7 +71,7 @@ pub struct Measurement {
     pub p99: Duration,
     /// Number of log entries.
     pub entries: u64,
-    /// Number of messages between nodes, with heartbeats.
+    /// Number of messages between nodes, including heartbeats.
     pub messages: u64,
 }
 

@@ -37,7 +37,7 @@ pub enum SlowScenario {
     SlowAnswers,
     /// All fsyncs take 70 ms, and the leader dies.
     SlowDisks,
-    /// The links of an idle cluster's leader have a round trip of 60 ms.
+    /// In an idle cluster, the leader's round-trip time is 60 ms.
     SlowLeader,
     /// A firewall blocks all inbound connections to the leader.
     UnreachableLeader,
@@ -112,15 +112,15 @@ impl LatencyBounds {
         self.round_trip() * 2 + self.0.accept
     }
 
-    /// Time to notice a fault, let the timeouts grow, and elect. An election is a pre-vote, a vote
-    /// with two fsyncs and a first commit, and split votes repeat it. The candidate connects for
-    /// votes and then for entries, and its followers connect back.
+    /// Time to notice a fault, raise the adaptive timeouts, and elect a leader. An election takes a
+    /// pre-vote, a vote with two fsyncs, and a first commit. It is repeated after a split vote. The
+    /// candidate connects for votes and then for entries, and its followers connect back.
     fn recovery(self) -> Duration {
         Duration::from_secs(5) + self.commit() * 20 + self.connection() * 3 + self.0.dns_lookup * 2
     }
 
     /// Time to give up on one node and retry on another, which forwards the request. The client
-    /// connects to both nodes, and the second node to the leader.
+    /// connects to both nodes, and the second node connects to the leader.
     fn response_time(self) -> Duration {
         Duration::from_secs(3) + self.commit() * 8 + self.connection() * 3 + self.0.dns_lookup
     }
@@ -189,8 +189,8 @@ impl Scenario<'_> {
             let slowness = self.world.random_slowness();
             self.change(slowness);
         }
-        // Do not send a request yet, because the leader would then write pulses for a minute and
-        // not be idle.
+        // Do not send a request yet, because the leader would then write timestamp entries for a
+        // minute and not be idle.
         self.leader().await?;
         let (slowness, fault) = match kind {
             SlowScenario::Random => return self.run_random().await,
@@ -505,7 +505,8 @@ impl Scenario<'_> {
         Err(new_violation(&format!("L10 {what}"), format!("not by {end:?}; {:?}", self.bounds)))
     }
 
-    /// One request of each kind: on a session, to the store, a read, and a single command.
+    /// Sends one request of each kind: an acquire on a session, a store write, a read, and a unary
+    /// release.
     async fn requests(&mut self) -> Result<(), Violation> {
         let (leases, store) = self.requester.clone();
         let lease = self.acquire(leases.clone(), Duration::from_secs(600)).await?;

@@ -18,7 +18,8 @@ pub(crate) fn is_refused(copy: &FakeDisk, disk_id: DiskId, by: &FakeDisk) -> boo
     }
     let by = by.image();
     by.crash_keeping(|_| false);
-    // `admit` writes to the disk. A full disk or a planned fault must not change the result.
+    // Clear the injected disk faults, because `admit` writes to the disk and they must not change
+    // the result.
     by.set_capacity(None);
     by.cancel_pending_faults();
     let Ok(mut memory) = PeerMemory::open(by.mount()) else { return false };

@@ -84,7 +84,7 @@ pub(crate) async fn run(boot: ProcessConfig) {
 }
 
 /// The store's database file. A power cut either discards or keeps all changes since the last
-/// fsync. The store's own tests cover partial survival.
+/// fsync. The store's own tests cover the case that only some changes survive.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StoreFile(Arc<Mutex<Disk>>);
 

@@ -9,7 +9,7 @@ use leasehold_raft::Change;
 use super::event::SimEvent;
 use super::fingerprint::TraceHasher;
 
-/// Number of events that are kept for the report of a failure.
+/// Number of events that are kept for failure reports.
 const TAIL_LEN: usize = 60;
 
 /// Prints, hashes and keeps the events of a run.

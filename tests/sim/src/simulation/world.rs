@@ -51,7 +51,7 @@ pub(crate) enum PowerCut {
 pub(crate) struct Machine {
     pub(crate) disk: FakeDisk,
     pub(crate) disk_id: DiskId,
-    /// Number of disks that the machine had before.
+    /// Number of times that the machine's disk was replaced.
     pub(crate) disks: u64,
     pub(crate) clocks: MachineClocks,
     pub(crate) pid: Option<Pid>,
@@ -137,7 +137,7 @@ pub(crate) struct World {
     oracles: Oracles,
     pub(crate) schedule: BTreeMap<(Duration, u64), Action>,
     next_action_id: u64,
-    /// The records of the clients, by journal.
+    /// The history records of the clients, keyed by journal (one per client incarnation).
     pub(crate) records: BTreeMap<u64, Vec<Record>>,
     /// The time at which each term's leader began to serve requests.
     pub(crate) terms_led: BTreeMap<u64, Duration>,
@@ -211,7 +211,7 @@ impl World {
         }
     }
 
-    /// Counts the continuous faults. `inject_fault` counts the others.
+    /// Counts the faults that act during the whole run. `inject_fault` counts the others.
     fn count_continuous_faults(&mut self) {
         let stats @ NetworkStats { lost, slowed, duplicated, .. } = self.network.stats();
         self.stats.count_many("slow fsyncs", process::slow_syncs());

@@ -8,7 +8,8 @@
 //! Time, network, clocks and the disks of nodes are simulated. The store's database is in a real
 //! directory. turmoil does not retransmit lost TCP segments, so a connection that was cut stays
 //! silent until a keepalive or a timeout ends it. Every test proves that its fault happened:
-//! [`network::CountingStream`] counts writes into a cut or held link.
+//! [`network::CountingStream`] counts writes into a link that is cut or held. A held link buffers
+//! all messages until it is released.
 
 mod forwarding;
 mod hosts;

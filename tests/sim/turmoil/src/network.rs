@@ -18,7 +18,7 @@ use tonic::transport::{Endpoint, Uri};
 use tower::service_fn;
 use turmoil::net::{TcpListener, TcpStream};
 
-/// The cut or held links between hosts, and a count of the writes into them.
+/// The links between hosts that are cut or held (paused), and a count of the writes into them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Links(Arc<Mutex<State>>);
 

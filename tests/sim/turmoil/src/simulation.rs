@@ -153,7 +153,7 @@ impl Simulation {
     }
 }
 
-/// Time, and signals between scripts.
+/// Methods for time, and for signals between scripts.
 impl SimHandle {
     /// Simulated time, without clock drift.
     pub(crate) fn now(&self) -> Duration {
@@ -194,7 +194,7 @@ impl SimHandle {
     }
 }
 
-/// Faults.
+/// Fault injection.
 impl SimHandle {
     /// Cuts the link in one direction. Messages in flight are lost.
     pub(crate) fn cut_one_way(&self, from: &str, to: &str) {
@@ -266,7 +266,7 @@ impl SimHandle {
     }
 }
 
-/// Clients on the current host.
+/// Methods that create and use clients on the current host.
 impl SimHandle {
     /// Creates a client that knows these nodes.
     pub(crate) fn client(&self, name: &str, nodes: &[&str]) -> Client {

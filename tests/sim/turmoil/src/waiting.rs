@@ -32,7 +32,8 @@ fn retrying_a_broken_waiting_call_keeps_its_claim_and_is_granted_once() {
         handle.until("queued", async || state(&handle, "r").await.queue_length == 1).await;
         handle.cut("waiter", NODES[0]);
         let retry = tokio::spawn(async move { second.acquire(acquire("r", 1, WAIT)).await });
-        // The first node notices within two seconds that its client is gone.
+        // The claim must stay queued, although the first node notices within two seconds that its
+        // client is gone.
         let until = handle.now() + 3 * TTL;
         while handle.now() < until {
             assert_eq!(state(&handle, "r").await.queue_length, 1, "exactly one claim is queued");

@@ -1,8 +1,8 @@
 //! Sends unary calls without the client library, and records one line for each.
 //!
 //! It competes with the sessions of the workers for leases of all kinds, so both transports are in
-//! one history. Its responses also have revisions and deadlines, which the library does not pass
-//! on.
+//! one history. Its responses also have revisions and deadlines, which the client library does not
+//! expose.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

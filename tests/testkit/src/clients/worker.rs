@@ -21,7 +21,7 @@ use leasehold_history::record::{
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(20);
 /// Number of unfenced counters, which serve as a negative control.
 const CONTROLS: u64 = 2;
-/// The resource of readers and writers, and the resource with slots.
+/// The resource for shared and exclusive leases, and the resource for slots.
 const FILE: &str = "kinds/file";
 const POOL: &str = "kinds/pool";
 
@@ -180,7 +180,8 @@ impl Worker {
         for step in 0..4 {
             pause(&self.journal, &mut self.random, self.workload.pause).await;
             if self.one_in(10) {
-                // A failure changes nothing that the history checks.
+                // Errors are ignored, because they change nothing that the history checker
+                // verifies.
                 let _ = guard.set_note(&format!("step {step}")).await;
             }
             let now_ns = self.journal.now();
@@ -205,7 +206,7 @@ impl Worker {
             until_ns,
         }))?;
         if let (true, Some(guard)) = (releases, Arc::into_inner(guard)) {
-            // Without a response, the lease expires.
+            // Errors are ignored, because the lease expires if the release fails.
             let _ = guard.release().await;
         }
         Ok(())

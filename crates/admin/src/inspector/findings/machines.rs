@@ -1,4 +1,4 @@
-//! Checks of certificates, clocks, limits, speed and configs.
+//! Checks of certificates, clocks, limits, latency and configs.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -232,7 +232,7 @@ impl Checks<'_> {
         }
     }
 
-    /// Warns if the servers differ in a value.
+    /// Warns if the servers report different values.
     fn warn_if_different(
         &mut self,
         what: &str,

@@ -38,7 +38,8 @@ impl Checks<'_> {
                 format!("the reachable nodes ({empty}) do not belong to a cluster. Unreachable");
             return self.report_unresponsive(Down, &lead, &silent);
         }
-        // Never suggest --single, because one endpoint may be an emptied member of a live cluster.
+        // Never suggest --single, because the endpoint may be a member of a live cluster that has
+        // lost its disk.
         let remedy = format!(
             "if there are other nodes, add them to --endpoints. If volumes are missing, mount \
              them. Otherwise run `leasehold cluster init {} --grace-period DURATION` (if you have \
@@ -56,8 +57,8 @@ impl Checks<'_> {
         let old = comma_separated(
             self.voters().filter(|it| self.has_old_disk(it.node_id)).map(|it| &it.name),
         );
-        // Nodes on old disks must stop first, because two of them can form a quorum and grant
-        // leases twice.
+        // Nodes that run on old copies of their disks must be stopped first, because two of them
+        // can form a second quorum and grant conflicting leases.
         if !old.is_empty() {
             let problem =
                 format!("a member refuses these nodes because their disks are old copies: {old}");

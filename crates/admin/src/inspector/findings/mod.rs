@@ -159,7 +159,8 @@ impl<'a> Checks<'a> {
         self.is_up(id) && !has_bad_disk && !self.server(id).is_some_and(fails)
     }
 
-    /// Why a link is broken, if it is. For an untested link, uses the members' own periodic probes.
+    /// Why a link is broken, if it is. If the survey has not tested the link, uses the members'
+    /// periodic probes.
     fn link_error(&self, from: &Member, &Member { node_id: to, .. }: &Member) -> Option<&'a str> {
         let is_broken = match self.server(from.node_id).filter(|it| it.member().is_some()) {
             Some(server) if server.pings.contains_key(&to) => {
@@ -240,9 +241,9 @@ impl<'a> Checks<'a> {
     }
 }
 
-/// How many failures among the `working` voters the cluster tolerates in the worst case. The rest
-/// must contain a quorum whose members can all reach each other, because any of them may have the
-/// only complete log.
+/// How many failures among the `working` voters the cluster tolerates in the worst case. The
+/// remaining voters must contain a quorum whose members can all reach each other, because any one
+/// of them may be the only voter with a complete log.
 fn spare_voters(working: usize, quorum: usize, calls: impl Fn(usize, usize) -> bool) -> u32 {
     // Sets of voters are bit masks. No cluster has more than 12 voters.
     let voters = 0..working.min(12);
@@ -265,7 +266,8 @@ fn comma_separated(items: impl Iterator<Item = impl ToString>) -> String {
     Vec::from_iter(items.map(|item| item.to_string())).join(", ")
 }
 
-/// The number of different values, and a text such as `1.0 (a, b), 1.1 (c)`.
+/// Groups server names by value. Returns the number of distinct values, and a text such as `1.0 (a,
+/// b), 1.1 (c)`.
 fn group_by_value<'a>(values: impl Iterator<Item = (String, &'a str)>) -> (usize, String) {
     let mut groups = BTreeMap::<_, Vec<_>>::new();
     values.for_each(|(value, name)| groups.entry(value).or_default().push(name));

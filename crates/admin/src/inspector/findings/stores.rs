@@ -77,8 +77,8 @@ impl Checks<'_> {
             "run `leasehold data reset-mark RESOURCE`. To find the resource, search the store's \
              log for a refused request with mark={token}"
         );
-        // A real token never exceeds the clock value: tokens start from the clock and grow more
-        // slowly.
+        // A real token never exceeds `first_token_now()`, because the first token is derived from
+        // the wall clock, and tokens grow more slowly than that clock value.
         if (last_token..Some(token)).contains(&first_token_now()) {
             return format!("it is too large for a real token, so {reset}");
         }

@@ -92,7 +92,7 @@ impl Descendants {
     /// Sends each of `signals` to all processes in `scope`.
     pub(crate) fn signal(&self, group: Pid, scope: Scope, signals: &[Signal]) -> Delivery {
         // KILL must not wait for `/proc`, which is slow on a busy machine. A child in the group
-        // proves that its id was not reused.
+        // proves that the group id was not reused.
         if signals == [Signal::KILL] && has_child(WaitId::Pgid(Some(group))) {
             signal_group(group, Signal::KILL);
         }

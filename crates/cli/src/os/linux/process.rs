@@ -38,7 +38,7 @@ pub(super) struct Process {
 pub(super) fn descendants(excluded: &[Process]) -> Option<Vec<Process>> {
     let own = Process::read("self")?;
     let has_own_ids = own.id == getpid().as_raw_nonzero().get();
-    // Some kernels do not list children. Reading all processes is slower.
+    // Some kernels have no `children` file. Then read all processes, which is slower.
     let all = match fs::exists("/proc/thread-self/children") {
         Ok(true) => None,
         Ok(false) | Err(_) => Some(all_processes()?),

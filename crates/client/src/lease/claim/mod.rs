@@ -49,8 +49,8 @@ use crate::transport::backoff::{Backoff, MAX_DELAY};
 
 /// Minimum time between two messages of one claim. The first Release or Cancel is exempt.
 pub(crate) const SEND_INTERVAL_MIN: Duration = Duration::from_millis(10);
-/// If a claim still waits this long after its wait limit, the client renews it to learn its state,
-/// because its end event may have been lost.
+/// If a claim still waits this long after its wait limit, the event about its end may have been
+/// lost. So the client renews the claim to learn its state.
 const WAIT_OVER_MARGIN: Duration = Duration::from_millis(50);
 
 /// Settings shared by all claims of a client.
@@ -124,7 +124,7 @@ pub(crate) enum MessageKind {
 pub(crate) struct Claim {
     acquire: Acquire,
     asked_at: Duration,
-    /// The application has its result, or no longer waits for one.
+    /// Whether the application has the result of the acquire, or no longer waits for it.
     has_reported: bool,
     /// The application received the lease, and has not reported that its work has stopped.
     may_work: bool,
@@ -372,8 +372,8 @@ impl Claim {
         }
     }
 
-    /// Handles an attempt that timed out or whose stream broke. With `in_doubt` the lease becomes
-    /// uncertain.
+    /// Handles an attempt that timed out or whose stream broke. If `in_doubt` is true, the lease
+    /// becomes uncertain.
     pub(crate) fn on_attempt_unanswered(
         &mut self,
         attempt: u64,
@@ -405,7 +405,8 @@ impl Claim {
         let Some(validity) = self.validity else { return };
         let left = validity.bound().remaining(&step.now);
         let is_aged = left < self.ttl() / 2 && {
-            // Renew a delayed grant only once: accept any attempt that was sent after it arrived.
+            // Renew a delayed grant only once: accept the response to any attempt that was sent
+            // after the grant arrived.
             let aged_at = self.aged_grant_at.get_or_insert(step.now);
             aged_at.holder_elapsed_since(&sent) > Duration::ZERO
         };

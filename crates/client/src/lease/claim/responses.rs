@@ -194,8 +194,8 @@ impl Claim {
         if answer.request != self.acquire.request {
             return;
         }
-        // If the validity has run out, the lease is lost although this response would extend it,
-        // because the application may have seen the loss.
+        // A late response must not revive an expired lease, because the application may have seen
+        // the loss.
         self.expire_if_due(step);
         if matches!(self.phase, Phase::Ending(_) | Phase::Over) {
             return;

@@ -98,8 +98,8 @@ impl Group {
     /// raises the share of another worker, and a departure never lowers it.
     pub(super) fn share(&self, now: Instant) -> usize {
         let Some(own) = self.workers.get(&self.own) else { return 0 };
-        // A failing worker counts the other failing workers, so that shares stay even if all
-        // workers fail.
+        // A failing worker counts the other failing workers, so that shares remain balanced when
+        // all workers fail.
         let counted = self.workers.iter().filter(|(token, note)| {
             let is_damped = self.damped_until.get(token).is_some_and(|until| *until > now);
             note.count == own.count && !is_damped && (own.is_failing || !note.is_failing)

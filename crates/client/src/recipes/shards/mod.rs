@@ -31,9 +31,9 @@ impl Client {
     /// Prepares a worker of `group`, which spreads `count` shards evenly over its workers. All of
     /// them must use the same count: 1 to 1,000,000.
     ///
-    /// `worker` must be unique in the group. It should stay the same after a restart, because the
-    /// old name's share stays reserved for one ttl. The client needs the permissions `hold` and
-    /// `inspect` for `GROUP` and `GROUP/workers/`.
+    /// `worker` must be unique in the group. It should stay the same after a restart, because a
+    /// worker with a new name counts twice until its old lease expires. The client needs the
+    /// permissions `hold` and `inspect` for `GROUP` and `GROUP/workers/`.
     ///
     /// # Examples
     /// ```no_run
@@ -73,7 +73,7 @@ pub struct ShardsBuilder {
     slot: AcquireBuilder,
     /// The request for the worker's own lease.
     membership: AcquireBuilder,
-    /// The prefix of all workers' leases.
+    /// The resource name prefix of all workers' leases.
     prefix: String,
     count: u32,
     at_most: Option<u32>,
@@ -135,7 +135,7 @@ impl ShardsBuilder {
         if self.at_most == Some(0) {
             return Err(BadField::new("at_most", "0", "1 or more; for no limit, omit it"));
         }
-        // The errors refer to the arguments of `shards`, not the fields of a request.
+        // Make the errors name the arguments of `shards`, not the fields of a request.
         let rename = |bad: BadField, resource: &'static str| match &*bad.field {
             "resource" => BadField { field: resource.into(), ..bad },
             "holder" => BadField { field: "worker".into(), ..bad },

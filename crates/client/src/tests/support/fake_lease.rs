@@ -36,7 +36,7 @@ pub struct Faults {
     pub mute: bool,
     /// Applies requests, but sends their responses only after this fault has ended.
     pub slow: bool,
-    /// The number of responses to lose. Their commands are applied.
+    /// The number of responses to drop. Their commands are still applied.
     pub answers_to_lose: u32,
     /// The number of Acquires to hold back until [`FakeCluster::apply_held_back`] applies them.
     pub acquires_to_hold_back: u32,

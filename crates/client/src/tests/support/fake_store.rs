@@ -31,7 +31,7 @@ pub enum WriteFault {
     NotAppliedThenOvertaken,
     /// The write is applied, but there is no response.
     AppliedThenSilence,
-    /// The write is applied, and the stream breaks before any response that is not sent yet.
+    /// The write is applied, and then the stream breaks. All unsent responses are lost.
     AppliedThenStreamBreaks,
     /// The write is applied. It is answered together with the next write on the stream.
     AnsweredWithNext,

@@ -1,4 +1,4 @@
-//! Limits, the overflow of counters, and the grace period of a cluster that follows a lost one.
+//! Limits, the overflow of counters, and the grace period of a cluster that replaces a lost one.
 
 use leasehold_core::{Answer, Command, LeaseState, Settings, SettingsChange};
 use leasehold_types::{LeaseTime, LockDelay};

@@ -251,7 +251,8 @@ fn the_lock_delay_applies_unless_the_release_sets_work_stopped() {
         (0, &[lease("ann")], &["ann held #1 for 10000", "-> ann #1 until 10000"]),
         (1, &[stopped(release("lock", 1))], &["released", "-> ann released"]),
         (1, &[lease("bob")], &["bob held #2 for 10000", "-> bob #2 until 10001"]),
-        // A client library also releases a lost lease, while the work may still be running.
+        // A release without `work_stopped` starts the lock-delay. Client libraries send it for a
+        // lost lease, whose work may still be running.
         (2, &[release("lock", 2)], &["released", "-> bob released"]),
         (3, &[lease("cy")], &["IN_LOCK_DELAY 4999"]),
         (3, &[wait("cy", 60_000)], &["cy waits at 1 for 10000", "-> cy queued at 1"]),

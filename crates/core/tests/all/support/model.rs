@@ -1,5 +1,5 @@
-//! A simple model of the state machine: one list, linear searches, no index. It follows the rules,
-//! not the code of the crate, so that the same mistake is unlikely in both.
+//! A simple model of the state machine: one list, linear searches, no index. It is written from the
+//! specification, not from the crate's code, so that the two are unlikely to have the same bug.
 
 use leasehold_core::{
     Acquire, Answer, ApplyResult, ClaimAnswer, Command, Event, EventDetails, EventKind, LeaseState,

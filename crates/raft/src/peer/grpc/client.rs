@@ -164,7 +164,8 @@ impl GrpcLink {
         let open = || {
             let opening =
                 self.transport.clone().open_authenticated(self.handshake.clone()).boxed().shared();
-            // Spawned, so that a slow connect continues after the first call has timed out.
+            // Connect in a separate task, so that a slow connection attempt continues after the
+            // first call has timed out.
             tokio::spawn(opening.clone().map(drop));
             opening
         };

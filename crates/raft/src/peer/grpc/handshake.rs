@@ -1,8 +1,8 @@
 //! Mutual challenge-response authentication, with one round trip for each connection.
 //!
-//! The caller sends a random nonce and nothing else. The listener proves its id and its address for
-//! this nonce, and returns a challenge. Each later call has a proof for this challenge, valid only
-//! on this connection. This prevents replay attacks.
+//! The caller sends a random nonce and nothing else. The listener returns a challenge, and a proof
+//! that covers its id, its address and the nonce. Each later call has a proof for this challenge,
+//! valid only on this connection. This prevents replay attacks.
 //!
 //! The key is the cluster's secret. A listener that belongs to no cluster yet uses its disk id,
 //! which an operator has given to the caller. The listener later receives the secret through log
@@ -113,7 +113,7 @@ impl Handshake {
     }
 
     /// Step 3: the caller proves its identity. A listener without a cluster gets a proof for each
-    /// key, because it may join at any moment.
+    /// key (disk id and cluster secret), because it may join the cluster at any moment.
     pub(super) fn prove(&self, challenge: &Challenge) -> Vec<u8> {
         let keys = self.cluster.secret().into_iter().chain(challenge.disk_key);
         keys.flat_map(|key| challenge.statement.prove(key)).collect()

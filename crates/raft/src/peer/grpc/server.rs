@@ -42,7 +42,7 @@ pub fn peer_service(
 pub struct GrpcPeers {
     handler: Arc<dyn PeerHandler>,
     handshake: Arc<Handshake>,
-    /// Makes the challenges unique to this process.
+    /// Random bytes that make the challenges unique to this process.
     salt: Bytes,
 }
 
@@ -61,8 +61,8 @@ impl Interceptor for GrpcPeers {
         let Source { caller, connection } = CallInfo::of(&request).source;
         let challenge = [&self.salt[..], &connection.to_le_bytes()].concat();
         if request.metadata().contains_key(HELLO) {
-            // The greeting is sent in an error status, because a successful call would protect this
-            // unauthenticated connection from eviction.
+            // The greeting is sent in an error status, because a successful call would stop the
+            // server from evicting this unauthenticated connection.
             let (hello, mut answer) =
                 (get(request.metadata(), HELLO).unwrap_or_default(), refusal());
             put(answer.metadata_mut(), GREETING, &self.handshake.greet(&hello, challenge.into()));
@@ -117,8 +117,8 @@ fn fault_to_status(fault: PeerFault) -> Status {
         PeerFault::Rejected { .. } => (Code::FailedPrecondition, REJECTED),
         PeerFault::Malformed { .. } => (Code::InvalidArgument, MALFORMED),
         PeerFault::Stopping { .. } => (Code::Unavailable, STOPPING),
-        // Handlers do not return these faults, which describe calls that this node makes itself. If
-        // one did, the outcome of the call would be unknown.
+        // These faults describe outgoing calls, so handlers do not return them. If a handler did,
+        // the outcome of the call would be unknown.
         PeerFault::NotDelivered { .. }
         | PeerFault::Misdirected { .. }
         | PeerFault::NoAnswer { .. }

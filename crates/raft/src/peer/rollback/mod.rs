@@ -17,8 +17,8 @@
 //! written to disk each time it has grown by [`crate::Limits::groups_unsaved_max`].
 //!
 //! Functions that may write to the disk are documented as such. [`Peers`](super::calls::Peers) runs
-//! them on another thread. The other functions never wait for them, because a slow disk must not
-//! stop the heartbeats.
+//! them on another thread. The other functions never wait for these writes, because a slow disk
+//! must not stop the heartbeats.
 
 pub(crate) mod peer_info;
 
@@ -55,8 +55,8 @@ pub(crate) struct RollbackDetector {
 #[derive(Debug)]
 struct PeerStarts {
     memory: PeerMemory,
-    /// The version of `memory`. It starts at 1 and grows each time this node learns that a peer was
-    /// started.
+    /// A version counter for `memory`. It starts at 1, and grows each time this node learns of a
+    /// new incarnation of a peer.
     starts_version: u64,
 }
 
@@ -108,8 +108,8 @@ impl RollbackDetector {
         if is_old || peer == own { self.verify(peer_info) } else { Ok(()) }
     }
 
-    /// Refuses a node on a copy of a disk, and adds any other node to the directory. May write to
-    /// the disk, unless [`Self::recognises`] returns true.
+    /// Refuses a node that runs on a copied disk. Otherwise adds the node to the member directory.
+    /// May write to the disk, unless [`Self::recognises`] returns true.
     pub(crate) fn verify(&self, peer_info: &pb::PeerInfo) -> Result<(), PeerFault> {
         let node_id = NodeId(peer_info.node_id);
         if node_id == self.own.node_id() {
@@ -172,7 +172,8 @@ impl RollbackDetector {
         self.known.lock().memory.persist().map_err(|fault| self.fail(&fault))
     }
 
-    /// Stops the node, because the consensus library does not see this disk error.
+    /// Stops the node after a disk error. Openraft cannot do this, because it does not see the
+    /// error.
     fn fail(&self, fault: &DiskFault) -> PeerFault {
         let why = leasehold_types::with_causes(fault);
         self.failure.record(NodeFailure::Storage { why: why.clone() });
@@ -187,7 +188,8 @@ impl RollbackDetector {
     }
 
     /// The latest boot records of the other members, for a heartbeat to the peer `to`, and the
-    /// version of this list. `None` if that peer has this version already (`sent`).
+    /// version of this list. `None` if that peer has this version already (`sent`), or if the list
+    /// is locked.
     pub(crate) fn starts(&self, to: NodeId, sent: u64) -> Option<(u64, Vec<pb::PeerInfo>)> {
         let known = self.known.try_lock().filter(|known| known.starts_version != sent)?;
         let starts = known.others(to).map(|(id, start, reached)| to_peer_info(id, start, reached));

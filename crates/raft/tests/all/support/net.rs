@@ -158,7 +158,7 @@ impl<RT> fmt::Debug for Link<RT> {
 }
 
 impl<RT: AsyncRuntime> Link<RT> {
-    /// Waits until a message has arrived. If the sender stops waiting before, the message is lost.
+    /// Waits until a message has arrived. If the sender stops waiting earlier, the message is lost.
     async fn travel(&self, from: u64, to: u64) {
         if !self.delay.is_zero() {
             RT::sleep(self.delay).await;

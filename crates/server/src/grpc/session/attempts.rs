@@ -54,7 +54,7 @@ pub(super) struct Attempts {
     in_flight: Slab<Attempt>,
     outcomes: Outcomes,
     renewals: usize,
-    /// The number of claims in the renewals.
+    /// The total number of claims in the in-flight renewals.
     pub(super) claims: usize,
     renewals_max: Limit,
     others_max: Limit,
@@ -104,7 +104,7 @@ impl Attempts {
         if count < limit.value { Ok(()) } else { Err(limit.exceeded()) }
     }
 
-    /// The memory for requests and their outcomes. It never shrinks.
+    /// The memory allocated for requests and their outcomes, in bytes. It never shrinks.
     pub(super) fn bytes(&self) -> usize {
         self.in_flight.capacity() * size_of::<Completion>()
     }

@@ -163,7 +163,8 @@ impl Subscriptions {
         if before >= room && !self.claims.contains_key(&claim.request) {
             match context.take(quota, SUBSCRIPTIONS_PER_PERMIT) {
                 Ok(permit) => self.permits.push(permit),
-                // Events are only hints. The response to the next renewal has the claim's state.
+                // Skipping the subscription is safe, because the response to the next renewal has
+                // the claim's state.
                 Err(_) => return false,
             }
         }
@@ -245,9 +246,9 @@ impl Session {
         Ok(self.pipeline.admission.refuse_when_stopping()?)
     }
 
-    /// Whether the session must yield after `items`. It yields earlier while its address is over
-    /// its work budget, because thousands of sessions could each do [`ITEMS_PER_TURN`] items at
-    /// once.
+    /// Whether the session must yield after `items`. It yields earlier while the client's address
+    /// is over its work budget (its share of CPU time), because thousands of sessions could each do
+    /// [`ITEMS_PER_TURN`] items at once.
     fn should_yield(&self, items: usize) -> bool {
         items >= ITEMS_PER_TURN || items >= BURST_ITEMS.value && self.context.call.is_bursting()
     }
@@ -361,7 +362,8 @@ impl Session {
             while let Ok(event) = self.event_receiver.events.try_recv() {
                 self.on_event(&event, replies)?;
             }
-            // The old subscriber's subscriptions must end, because the quota no longer counts them.
+            // Replace the subscriber to end its remaining subscriptions, because the quota no
+            // longer counts them.
             (self.subscriber, self.event_receiver) = Subscriber::new();
             self.subscriptions.claims.clear();
         }

@@ -56,7 +56,7 @@ impl Replies {
         let bytes =
             replies.iter().map(|it| it.encoded_len() * BYTES_PER_WIRE_BYTE + OVERHEAD_BYTES);
         let held = self.call.hold(bytes.sum())?;
-        // Fails if the client is gone, which the session learns from `closed`.
+        // Sending fails only if the client is gone. The session detects that through `closed`.
         let _ = self.queue.send((replies.into_iter().map(Ok).collect(), Some(held)));
         Ok(())
     }

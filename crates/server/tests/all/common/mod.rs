@@ -28,7 +28,8 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 /// The shortest ttl that these clusters allow.
 pub(crate) const TTL: Duration = Duration::from_millis(2_400);
 
-/// The ttl of a claim that must survive a stall, but whose test waits for a renewal or an expiry.
+/// A ttl that is long enough to survive a stall, and short enough for a test to wait for a renewal
+/// or an expiry.
 pub(crate) const RENEWED_TTL: Duration = Duration::from_secs(9);
 
 pub(crate) type Lease = LeaseServiceClient<Channel>;
@@ -122,7 +123,8 @@ impl Cluster {
         config.cluster.stamp_interval_ms = 100;
         // Clients share a thread with the nodes, so under load they answer pings seconds late.
         config.timing.client_keepalive = TIMEOUT;
-        // Tests with custom limits can open too many watches for such frequent progress messages.
+        // Use frequent progress messages only with the default limits, because other tests can open
+        // very many watches.
         if self.limits == config.limits {
             config.timing.watch_progress = Duration::from_millis(100);
         }

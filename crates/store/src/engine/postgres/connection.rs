@@ -45,7 +45,8 @@ pub(super) struct Session {
     pub(super) sql: Statements,
     /// How many warnings the server has sent. A warning arrives before its statement's response.
     pub(super) warnings: Arc<AtomicU64>,
-    /// Whether `wait_for_mark` has begun the next transaction.
+    /// Whether `wait_for_mark` has left a transaction open that holds the lock on a high-water
+    /// mark.
     pub(super) holds_mark: AtomicBool,
     /// The `postgres.single` setting.
     pub(super) single: bool,
@@ -55,7 +56,7 @@ pub(super) struct Session {
     pub(super) timeline: u64,
     /// Whether `default_transaction_read_only` was on when the session began.
     pub(super) is_read_only: bool,
-    /// The `database_id` of the `state` statement when the session began.
+    /// The `database_id` that the `state` statement returned when the session began.
     pub(super) database_id: u64,
 }
 
@@ -92,15 +93,15 @@ impl Session {
         }
     }
 
-    /// Whether a commit is safe, given the server's `synchronous_standby_names`. It can change at
-    /// any time.
+    /// Whether a commit will wait for a standby, or need not because of `postgres.single`.
+    /// `standbys` is the server's `synchronous_standby_names`, which can change at any time.
     pub(super) fn waits_for_standby(&self, standbys: &str) -> bool {
         self.single || !standbys.trim().is_empty()
     }
 }
 
 pub(super) const READ_ONLY: &str = "read only";
-/// Not "read write", because that would override an administrator who has frozen the database with
+/// Empty instead of "read write", which would override an administrator's
 /// `default_transaction_read_only`.
 pub(super) const DEFAULT_ACCESS: &str = "";
 
@@ -110,7 +111,7 @@ pub(super) async fn begin(client: &Client, access: &str) -> Result<(), Error> {
     client.batch_execute(&begin).await
 }
 
-/// A counter in the database, where numbers are signed. Null counts as 0.
+/// Reads a counter from a signed `bigint` column. Null counts as 0.
 pub(super) fn number(row: &Row, column: impl RowIndex + Display) -> u64 {
     row.get::<_, Option<i64>>(column).and_then(|number| number.try_into().ok()).unwrap_or(0)
 }
@@ -148,7 +149,8 @@ statements! {
                    where not pg_try_advisory_xact_lock(hashtextextended(n.resource, 7300))";
     /// Which of these resources have a high-water mark.
     known: "select resource from leasehold.mark where resource = any($1)";
-    /// Settings and counters of the whole store. A restored dump has the same id, but a new table.
+    /// Settings and counters of the whole store. The id is mixed with the table's OID, because a
+    /// restored dump has the same stored id but a new table.
     state: "select database_id # tableoid::bigint as database_id, cluster_id, resets,
               first_revision, (select last_value from leasehold.floor) as floor,
               (select max(floor) from leasehold.prefix_floor) as highest_prefix_floor,
@@ -159,8 +161,8 @@ statements! {
              and exists (select from unnest($1::text[]) as r where starts_with(r, prefix))";
     /// The only statement that runs outside a transaction, and so without [`SETTINGS`].
     standbys: "select pg_catalog.current_setting('synchronous_standby_names')";
-    /// The versions and lengths of values. The limit forces one index lookup for each key, even if
-    /// the table is still small.
+    /// The versions and lengths of values. The `limit` clause forces one index lookup for each key,
+    /// even if the table is still small.
     stats: "select v.resource, v.key, v.version, octet_length(v.bytes)::int8
             from unnest($1::text[], $2::text[]) as u(resource, key), lateral (
               select * from leasehold.value where resource = u.resource and key = u.key limit 1) v";
@@ -211,7 +213,8 @@ statements! {
                    select from pg_proc where pronamespace = 'leasehold'::regnamespace
                    and proname = 'fence' and strpos(prosrc, 'leasehold.last_prune') > 0)
                  from leasehold.store for update";
-    /// Raises the floor of the prefix $1 to $3, and replaces the lower floors of prefixes up to $2.
+    /// Raises the floor of the prefix $1 to $3, and deletes the floors of longer prefixes that are
+    /// not higher. $2 is the end of the prefix's range.
     raise_prefix_floor: "with replaced as (
                            delete from leasehold.prefix_floor
                            where prefix > $1 and prefix < $2 and floor <= $3),
@@ -238,8 +241,8 @@ statements! {
                    returning (select count(*) from deleted)";
     /// Keeps the invariant that no value has a larger token than its resource's high-water mark.
     lower_tokens: "update leasehold.value set token = $2 where resource = $1 and token > $2";
-    /// Lists the transactions that lock or change high-water marks, and later checks which are
-    /// still open.
+    /// `writers` lists the transactions that lock or change high-water marks. The next statement
+    /// checks whether they are still open.
     writers: "select coalesce(array_agg(distinct virtualtransaction), '{}') from pg_locks
               where relation = 'leasehold.mark'::regclass and pid <> pg_backend_pid()
                 and database = (select oid from pg_database where datname = current_database())

@@ -49,7 +49,7 @@ pub(super) struct Connector {
     single: bool,
     /// The database id seen by the first connection. Later connections must see the same id.
     database_id: Arc<OnceLock<u64>>,
-    /// The newest timeline of any connection.
+    /// The highest PostgreSQL timeline that any connection has seen.
     timeline: Arc<AtomicU64>,
     /// For each server, whether it has passed [`supports_prepared_statements`].
     is_checked: Arc<[AtomicBool]>,
@@ -103,7 +103,7 @@ impl Connector {
             while let Ok(Some((at, answer, took))) = timeout_at(until, asked.next()).await {
                 open[at] -= 1;
                 match answer {
-                    // A replaced primary has old data.
+                    // Skips a primary that was replaced in a failover, because its data is stale.
                     Ok(new) if (1..newest).contains(&new.timeline) => {
                         failed = Some(ConnectError::Replaced)
                     }
@@ -207,7 +207,7 @@ impl Connector {
         })
     }
 
-    /// Awaits an operation on a connection without a timeout, because a commit may wait
+    /// Awaits an operation on a connection. There is no timeout, because a commit may wait
     /// indefinitely for a standby. Fails if another server has taken over.
     pub(super) async fn watch<T>(
         &self,
@@ -277,7 +277,8 @@ async fn supports_prepared_statements(client: &Client, other: &Client) -> Result
             let is_renamed = "select exists (select from pg_prepared_statements
                               where statement = current_query() and name !~ '^s[0-9]+$')";
             begin(client, READ_ONLY).await?;
-            // The statement is closed at the end of this line, and so in the same session.
+            // The driver closes the statement at the end of this line, before the commit. So the
+            // close reaches the same server session.
             let is_renamed = client.query_one(is_renamed, &[]).await?.get(0);
             return client.batch_execute("commit").await.map(|()| is_renamed);
         }
@@ -308,7 +309,7 @@ fn drive<T: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
                     return debug!(why = with_causes(&error), "a connection to the database broke");
                 }
             };
-            // A rollback can come after the transaction has ended.
+            // Ignores the harmless warning about a rollback outside a transaction.
             if *notice.code() != SqlState::NO_ACTIVE_SQL_TRANSACTION {
                 if notice.parsed_severity() == Some(Severity::Warning) {
                     count.fetch_add(1, Ordering::SeqCst);

@@ -55,7 +55,8 @@ pub(super) enum ConnectError {
          standbys; {RESTORED}"
     )]
     OtherDatabase,
-    /// Transactions of one connection run in different sessions, which lack its statements.
+    /// A pooler runs the transactions of one connection in different sessions, which lack its
+    /// prepared statements.
     #[error("{POOLER}")]
     Pooler(#[source] Option<Error>),
     #[error(
@@ -155,7 +156,8 @@ impl TransactionError {
         let severity = error.as_db_error().and_then(|error| error.parsed_severity());
         let why = format!("the database failed: {}", explain(error));
         match severity == Some(Severity::Error) {
-            // The session can stay read-only after the database has become writable again.
+            // Gives up the connection, because its session can stay read-only after the database
+            // has become writable again.
             true if error.code() == Some(&SqlState::READ_ONLY_SQL_TRANSACTION) => {
                 Self::not_applied(why)
             }

@@ -46,7 +46,8 @@ use transaction::{
     BACKOFF, StepResult, TRIES_MAX, WAIT_AFTER, busy, prune, transact, wait_for_mark,
 };
 
-/// Limit on concurrent reads of each kind. Each has a connection.
+/// Limit on concurrent reads, separately for those with and without a token. Each read uses its own
+/// connection.
 const READS_MAX: usize = 8;
 /// How many times a failed read is retried, because a concurrent transaction may be the cause.
 const ERRORS_MAX: u32 = 5;
@@ -66,8 +67,8 @@ struct Postgres {
     reads: FairSemaphore,
     /// Reads with a token have their own limit, because they may wait for a standby.
     fenced_reads: FairSemaphore,
-    /// Half of these reads may wait for a locked high-water mark, so that reads of other resources
-    /// continue.
+    /// At most half of the reads with a token may wait for a locked high-water mark, so that reads
+    /// of other resources continue.
     lock_waits: Arc<Semaphore>,
     sizes: Arc<tokio::sync::Mutex<Option<Sizes>>>,
 }
@@ -172,7 +173,7 @@ impl Engine for Postgres {
             let state = read_metadata(&state)?;
             let mut sizes = sizes.lock().await;
             let [revision, resources, highest_token, keys] = match *sizes {
-                // A reset can lower the highest token.
+                // A reset invalidates the cache, because it can lower the highest token.
                 Some((at, resets, it))
                     if at.elapsed() < SIZES_CACHE_TTL && resets == state.resets =>
                 {
@@ -317,7 +318,7 @@ async fn adopt(
     Err(TransactionError::not_applied(why.into()))
 }
 
-/// Refuses numbers that the database cannot store. No cluster grants such tokens.
+/// Refuses numbers that do not fit into a signed `bigint`. No cluster grants such tokens.
 fn check_integer_range(request: &Request) -> Result<(), BadField> {
     for (field, number) in [("token", request.token().get()), ("sequence", request.sequence())] {
         if i64::try_from(number).is_err() {

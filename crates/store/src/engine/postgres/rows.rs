@@ -27,7 +27,7 @@ pub(super) fn read_metadata(state: &Row) -> Result<Metadata, StorageFault> {
     })
 }
 
-/// Limits on the entries and the bytes of a page.
+/// The maximum number of entries and of bytes in a page.
 pub(super) type PageLimits = (usize, usize);
 /// The largest page that the API allows.
 pub(super) const WHOLE_PAGE: PageLimits = (usize::MAX, PAGE_BYTES_MAX);
@@ -70,7 +70,7 @@ pub(super) struct LockedRows {
 }
 
 impl LockedRows {
-    /// Takes the results of the statements `lock` and `stats`.
+    /// Decodes the results of the statements `lock` and `stats`.
     pub(super) fn new(marks: &[Row], stats: &[Row]) -> Result<Self, StorageFault> {
         let mut rows = Self::default();
         for row in marks {
@@ -91,7 +91,7 @@ impl LockedRows {
         Ok(rows)
     }
 
-    /// Takes the result of the `floors` statement.
+    /// Decodes the result of the `floors` statement.
     pub(super) fn set_floors(&mut self, floors: &[Row]) {
         self.floors = floors.iter().map(|row| (row.get(0), Floor::new(number(row, 1)))).collect();
     }

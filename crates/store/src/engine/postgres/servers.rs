@@ -46,7 +46,7 @@ fn server(options: &Options, at: usize) -> Result<Config, BadField> {
         }
         text += &format!(" {key}='{}'", value.replace('\\', r"\\").replace('\'', r"\'"));
     }
-    // The driver's error names the option, but not its value.
+    // The driver's error is safe to show, because it names the option but not its value.
     let mut config: Config = text.parse().map_err(|error| not_a_url(&with_causes(&error)))?;
     config
         .keepalives_idle(KEEPALIVE)
@@ -82,7 +82,8 @@ fn choose_tls(
         "disable" => return Ok(None),
         "allow" | "prefer" if !needs_tls && servers.iter().all(is_local) => return Ok(None),
         "allow" | "prefer" | "require" | "verify-full" => true,
-        // An attacker can get a certificate for its own name from a public CA.
+        // With the system CAs, the host name is checked anyway, because an attacker can get a
+        // certificate from a public CA.
         "verify-ca" => ca.or(file).is_none(),
         _ => return Err(bad_url("an unknown sslmode", "verify-full, verify-ca or disable")),
     };

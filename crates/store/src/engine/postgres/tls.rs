@@ -44,7 +44,7 @@ impl Tls {
                 .with_custom_certificate_verifier(Arc::new(verifier))
                 .with_no_client_auth();
             config.alpn_protocols = vec![b"postgresql".to_vec()];
-            // A resumed session would not be checked against a new CA.
+            // Disabled, because a resumed session would not be checked against a reloaded CA.
             config.resumption = Resumption::disabled();
             Ok(config)
         };

@@ -20,16 +20,16 @@ use crate::rules::{
     Decision, Outcome, Page, Prune, PruneResult, Query, Request, check_cluster, end_of,
 };
 
-/// How many times a request is tried while another transaction holds its resource. This takes one
-/// to three seconds.
+/// How many times a request is tried while another transaction holds its resource. All tries
+/// together take one to three seconds.
 pub(super) const TRIES_MAX: u32 = 1_000;
 pub(super) const BACKOFF: Duration = Duration::from_millis(2);
 /// A request uses [`wait_for_mark`] after its first try. It does so again after this many tries or,
 /// if the database is slow, after this time.
 pub(super) const TRIES_BETWEEN_WAITS: u32 = 25;
 pub(super) const WAIT_AFTER: Duration = Duration::from_millis(100);
-/// A request that writes no more than this always fits in the transaction, so that large requests
-/// cannot delay it.
+/// A request that writes at most this many bytes always fits in the transaction, so that large
+/// requests cannot delay it.
 const SMALL_BYTES_MAX: u64 = 4 << 10;
 /// Limit on distinct reads in a transaction, because its writes wait for them. Further reads are
 /// not served by this transaction.
@@ -63,8 +63,8 @@ pub(super) fn busy() -> Fault {
 /// Waits a few seconds in the database's queue for the lock on a high-water mark. If the result is
 /// true, the connection holds the lock, and the next [`transact`] continues this transaction.
 ///
-/// Retries alone can starve, because an old holder can begin each transaction just after the
-/// previous one.
+/// With retries alone, a request could starve, because an old holder can lock the mark again right
+/// after each commit.
 pub(super) async fn wait_for_mark(
     session: &Session,
     resource: &str,
@@ -256,8 +256,8 @@ pub(super) async fn prune(
     let pruned = async {
         client.execute(&sql.raise_prefix_floor, &[prefix, &end, &floor]).await?;
         let examined = names(client.query(&sql.examine, &[prefix, after, &end, &limit]).await?);
-        // Two statements, because only the second one sees all values of the locked high-water
-        // marks.
+        // Locks and deletes in separate statements, because only a statement that starts after the
+        // lock sees all values of these resources.
         let old = names(client.query(&sql.lock_old, &[&examined, &floor]).await?);
         let deleted = number(&client.query_one(&sql.delete_marks, &[&old]).await?, 0);
         Ok(PruneResult::new(&examined, deleted as usize))
@@ -314,9 +314,9 @@ async fn commit(
         columns.write(session),
         all_read,
         session.client.batch_execute("commit"),
-        // If an operator empties this setting, PostgreSQL ends the wait for a standby without a
-        // warning. So it is read again, in its own message, because a server process reloads its
-        // settings only between two messages.
+        // If an operator empties `synchronous_standby_names`, PostgreSQL ends the wait for a
+        // standby without a warning. So the setting is read again after the commit. This needs its
+        // own message, because a server process reloads its settings only between two messages.
         session.client.query_one(&session.sql.standbys, &[]),
     )
     .await;

@@ -80,8 +80,8 @@ pub(super) fn parse(text: &str) -> Result<Options, BadField> {
     Ok(options)
 }
 
-/// Whether a typo seems to have moved a part of the password here. PostgreSQL's errors include
-/// values, and the store's errors include keys.
+/// Whether a typo seems to have moved part of the password into this option. It could then leak,
+/// because PostgreSQL's errors include values, and the store's errors include keys.
 fn may_show_password((key, value): &(String, String)) -> bool {
     let may_have_at = ["user", "options", "application_name", "sslrootcert"].contains(&&**key);
     let is_odd = value.to_lowercase().contains("password=") || value.contains('@') && !may_have_at;

@@ -6,15 +6,16 @@
 //! have decreased. An old copy of the file has the same effect.
 //!
 //! So the store also writes the number of each commit to the marker, after the commit is durable
-//! and before its requests are answered. A database that is behind its marker is refused (F1). The
-//! marker holds the store's id too, because the database of another store could be ahead.
+//! and before its requests are answered. A database that is behind its marker is refused, because a
+//! high-water mark must never decrease (invariant F1). The marker holds the store's id too, because
+//! the database of another store could be ahead.
 //!
 //! Damage to the end of the write-ahead log loses commits, too, because it looks like a torn write.
 //!
 //! The marker is not synced before responses are sent, because that would cost as much as the
-//! commit. It still survives a crash of the process. The writer syncs it soon afterwards. So
-//! commits are lost unnoticed only if the power fails before that, and the file is damaged as well.
-//! A damaged marker is ignored and written again.
+//! commit. It still survives a crash of the process. The writer syncs it soon afterwards. So lost
+//! commits go unnoticed only if the power fails before that sync, and the database file is damaged
+//! as well. A damaged marker is ignored and written again.
 
 use std::fs::File;
 use std::io::{self, Read};

@@ -23,8 +23,8 @@ thread_local! {
 }
 
 /// Runs a read of the database. A read can make redb write changed pages early, to free its cache.
-/// On a full disk such a write just fails, because redb then keeps the page. It must neither use up
-/// the reserve nor wait.
+/// On a full disk such a write fails immediately, without using the reserve. That is safe, because
+/// redb then keeps the page in memory.
 pub(crate) fn reading<T>(read: impl FnOnce() -> T) -> T {
     IS_READING.set(true);
     let found = read();

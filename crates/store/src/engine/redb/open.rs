@@ -66,7 +66,8 @@ pub(crate) fn open_directory(dir: &Path, options: &Options) -> Result<Storage, O
     // store still opens, and refuses writes.
     let _has_room = storage.reserve.hold(0);
     storage.marker = Some(marker);
-    // Without the second fsync, a power cut could remove the new files from the directory.
+    // Without the fsync of the directory, a power cut could remove the new files from the
+    // directory.
     storage.sync_marker().and_then(|()| directory::sync(dir)).map_err(at_directory)?;
     Ok(storage)
 }
@@ -93,8 +94,8 @@ pub(super) fn lock_directory(dir: &Path) -> Result<(CommitMarker, LastCommit), O
     })
 }
 
-/// Creates an empty database under a temporary name, in place of an earlier unfinished one. A power
-/// cut would otherwise leave a partial file, which redb cannot open.
+/// Creates an empty database under a temporary name, and replaces any earlier unfinished one. Under
+/// the final name, a power cut could leave a partial file, which redb cannot open.
 pub(super) fn begin_database(dir: &Path) -> Result<Database, OpenError> {
     let unfinished = directory::unfinished(dir);
     let file = directory::discard_unfinished(dir).and_then(|()| open_private(&unfinished));

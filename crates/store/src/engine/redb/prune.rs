@@ -30,7 +30,8 @@ pub(super) fn prune(
     for row in group.base.marks.range::<&str>((start, Excluded(&*end)))?.take(Prune::MARKS_MAX) {
         let row = row?;
         let (resource, (token, _, revision, creator, _)) = (row.0.value(), row.1.value());
-        // The tables do not yet contain this transaction's changes.
+        // Checks `group.records` too, because the tables do not yet contain this transaction's
+        // changes.
         if token < floor
             && !group.records.contains_key(resource)
             && rows_of(&group.base.values, resource)?.next().transpose()?.is_none()

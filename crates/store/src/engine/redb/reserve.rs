@@ -24,10 +24,10 @@ use tracing::{error, info, warn};
 use super::directory;
 use crate::fault::is_disk_full;
 
-/// Allowance for what a checkpoint writes besides the values of its own transaction: tree pages,
+/// Disk space for what a checkpoint writes besides the values of its own transaction: tree pages,
 /// other values on the same pages, and the commits of the write-ahead log.
 const OVERHEAD_BYTES: u64 = 7 << 20;
-/// Allowance for a commit with one request that only deletes, and for each of its keys.
+/// Disk space for a commit that only deletes: a fixed part, and a part per key.
 const DELETE_BYTES: u64 = 1 << 20;
 const DELETED_KEY_BYTES: u64 = 4 << 10;
 /// The reserve grows in steps of this size, so that it seldom has to grow.

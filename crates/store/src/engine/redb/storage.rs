@@ -18,7 +18,7 @@ use crate::fault::StorageFault;
 
 #[derive(Debug)]
 pub(crate) struct Storage {
-    /// Readers share it. Only a compaction locks it exclusively.
+    /// Readers take the shared lock. Only a compaction takes the exclusive lock.
     pub(crate) database: Arc<RwLock<Database>>,
     /// `None` for a database that is not a file.
     pub(super) location: Option<Location>,
@@ -31,7 +31,7 @@ pub(crate) struct Storage {
     pub(super) creators: Creators,
     /// `None` for a database that is not a file.
     pub(crate) marker: Option<CommitMarker>,
-    /// `None` without the limit `bytes_per_client_max`.
+    /// The stored bytes per client. `None` unless `bytes_per_client_max` is set.
     pub(super) usage: Option<Usage>,
 }
 

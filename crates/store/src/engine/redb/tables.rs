@@ -13,9 +13,9 @@
 //! `values` is sorted by resource, then by the bytes of the key, so that a list reads one range.
 //! Every resource with a key also has a high-water mark, so `marks` has one row for each resource.
 //!
-//! redb reads and writes a row as a whole. So long values are in `pieces`, which never change. So
-//! the cost of an append, a version check or access to a neighbouring key does not depend on the
-//! value's length.
+//! redb reads and writes a row as a whole. So long values are split into immutable rows of
+//! `pieces`. As a result, the cost of an append, a version check or access to a neighbouring key
+//! does not depend on the value's length.
 
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
@@ -33,7 +33,8 @@ pub(crate) const FORMAT: u64 = 5;
 
 /// A row of `values` has at most this many bytes of its value, so that it fits into one page.
 const TAIL_BYTES_MAX: usize = 3 << 10;
-/// With the longest names, a piece fills a page of 64 KiB.
+/// The maximum size of a piece. Together with the longest resource name and key, it fills a page of
+/// 64 KiB.
 const PIECE_BYTES_MAX: usize = 64_000;
 
 pub(crate) type MarkRow = (u64, u64, u64, u64, &'static [u8]);
@@ -171,7 +172,7 @@ impl Base for Tables<'_> {
 /// The highest floor among the prefixes of `name`.
 ///
 /// A prefix sorts before the names that it covers. So the search finds the last row at or before
-/// the name, and repeats with their common prefix.
+/// the name, and repeats with the common prefix of that row and the name.
 pub(super) fn read_prefix_floor(
     floors: &impl ReadableTable<&'static str, u64>,
     name: &str,

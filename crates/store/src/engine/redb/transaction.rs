@@ -16,8 +16,7 @@ use crate::fault::StorageFault;
 use crate::rules::mutations::ValueStat;
 use crate::rules::{Decision, Metadata, Outcome, Record, Request};
 
-/// A request with more mutations forces a checkpoint, because only a checkpoint reveals how many
-/// pages to charge to its caller.
+/// A request with more mutations than this bypasses the write-ahead log and forces a checkpoint.
 const LOGGED_MUTATIONS_MAX: usize = 8;
 
 /// A commit in the write-ahead log: the number of accepted writes, the changed resources, and the
@@ -32,8 +31,8 @@ type LoggedRows = (
 pub(crate) struct Transaction<'txn> {
     group: Group<Tables<'txn>>,
     reserve: &'txn Reserve,
-    /// The smallest size for which the disk had no space, in bytes of values. Requests that need as
-    /// much or more are refused without another attempt.
+    /// The smallest total size of values for which no disk space could be reserved. Requests that
+    /// need as much or more are refused without another attempt.
     no_room_for: u64,
     needs_checkpoint: bool,
     /// Whether a prune has changed a table. These changes bypass the group's buffer.
@@ -72,7 +71,7 @@ impl<'txn> Transaction<'txn> {
         })
     }
 
-    /// Bytes of values that the commit will write.
+    /// Total size of the values that the commit will write, in bytes.
     pub(crate) fn bytes(&self) -> u64 {
         self.group.bytes
     }
@@ -211,8 +210,9 @@ fn write(group: Group<Tables<'_>>, has_pruned: bool) -> Result<Option<u64>, Stor
         highest = highest.max(token);
     }
     if !resets.is_empty() {
-        // Reads all high-water marks, which is slow in a large store. But this is rare, and the
-        // stale maximum would make every later restore fail.
+        // Recomputes the highest token from all high-water marks. That is slow in a large store,
+        // but resets are rare. If the forged token stayed the highest, every later restore would
+        // fail, because its floor must be above that token.
         highest = marks.iter()?.try_fold(0, |it, row| row.map(|row| row.1.value().0.max(it)))?;
     }
     let revision = read_number(&numbers, number::REVISION)? + writes;

@@ -39,7 +39,7 @@ impl Creators {
         Ok(creators)
     }
 
-    /// Whether `caller` may add a resource to the `resources` of the store.
+    /// Checks that `caller` may create another resource. `resources` is the store's current count.
     pub(super) fn check(&self, caller: Caller, resources: u64) -> Result<(), StoreRefusal> {
         let share = share_of(self.resources_max as u64, resources) as usize;
         let limit = match (1..share).contains(&self.per_client_max) {

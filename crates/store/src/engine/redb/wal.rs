@@ -44,7 +44,7 @@ pub(super) struct Wal {
 }
 
 impl Wal {
-    /// An empty log. The database must have had a checkpoint that stores `salt`.
+    /// An empty log. A checkpoint must already have stored `salt` in the database.
     pub(super) fn new(file: &DatabaseFile, salt: u32) -> Self {
         Self { file: file.whole(), salt, end: 0, dirty_rows: HashSet::new() }
     }

@@ -25,8 +25,8 @@ pub struct HeldLease {
     increment: Option<(String, u64, usize)>,
 }
 
-/// The time until which a response allows a client to rely on its lease. The checks compute this
-/// separately, so a mistake in one of the two is found.
+/// The time until which a response allows a client to rely on its lease. This duplicates the
+/// checker's formula on purpose, so that a mistake in either one is found.
 fn validity_deadline(invoked_ns: u64, valid_for_ms: u64) -> u64 {
     (invoked_ns + valid_for_ms * MS / 1_000 * 998).saturating_sub(2 * MS)
 }

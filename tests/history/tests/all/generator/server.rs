@@ -138,8 +138,8 @@ impl Simulation {
         }
     }
 
-    /// Commits a pulse (an entry with only a timestamp), which ends expired claims. Only the last
-    /// scheduled pulse counts.
+    /// Commits a pulse (an entry with only a timestamp), which ends expired claims. Each scheduled
+    /// pulse supersedes the previous one.
     pub fn pulse(&mut self) {
         if self.now == self.server.next_pulse {
             self.commit();

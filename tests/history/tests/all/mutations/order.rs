@@ -18,7 +18,7 @@ pub fn all() -> Vec<Mutation> {
     ]
 }
 
-/// Exchanges two tokens on every line, so that only the times show the error.
+/// Swaps two tokens throughout the history, so that only the times show the error.
 fn swap_tokens(records: &mut Vec<Record>, random: &mut fastrand::Rng) -> bool {
     let granted = granted(records);
     let asked = |request: &str| {

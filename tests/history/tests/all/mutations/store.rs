@@ -161,8 +161,8 @@ fn old_value(records: &mut Vec<Record>, random: &mut fastrand::Rng) -> bool {
     true
 }
 
-/// Picks a read that found an entry, and changes it. The read then begins at time 0, so that no
-/// rule about times can notice the change.
+/// Picks a read that found an entry, and changes it. The read then begins at time 0, so that the
+/// time-based checks cannot detect the change.
 fn change_fenced_read(
     records: &mut [Record],
     random: &mut fastrand::Rng,
@@ -228,7 +228,7 @@ fn invent_value(records: &mut Vec<Record>, random: &mut fastrand::Rng) -> bool {
     true
 }
 
-/// Refuses all attempts of a write whose value was read later.
+/// Picks a write whose value was read later, and marks all its attempts as refused.
 fn refuse_read_write(records: &mut Vec<Record>, random: &mut fastrand::Rng) -> bool {
     let versions: Vec<u64> = records
         .iter()

@@ -3,7 +3,7 @@
 //! A store has no peers that could detect damage. So it must detect the damage when it opens its
 //! files, or the damage must be harmless. Harmless means that all acknowledged values, versions and
 //! marks are intact, stale tokens are refused, and new writes succeed. A stale copy of the whole
-//! directory cannot be detected; the floor exists for that case.
+//! directory cannot be detected. In that case, an operator must raise the store's floor.
 
 mod script;
 
@@ -148,8 +148,7 @@ impl StoreFixture {
     pub(crate) fn run_case(&self, case: &StoreCase) -> (ReportRow, String, Verdict) {
         let mut files = self.files(case.stopped).clone();
         case.apply(&mut files, self);
-        // In debug builds, the database panics on corruption that it reports as an error in release
-        // builds.
+        // In debug builds, redb panics on corruption that it reports as an error in release builds.
         let tried = catch_unwind(AssertUnwindSafe(|| self.check(&files)));
         let verdict = match tried {
             Ok(Ok(verdict)) => verdict,
@@ -241,8 +240,9 @@ impl StoreDamage {
     }
 }
 
-/// The size of the database header. Every bit of it is a candidate, because the header selects the
-/// valid commit. The start of the write-ahead log, which precedes it, is tested in the same way.
+/// The size of the database header. Every bit of it is a candidate for a flip, because the header
+/// selects the valid commit. The write-ahead log precedes the header, and its start is tested in
+/// the same way.
 const HEADER_BYTES: usize = 320;
 
 fn flips(

@@ -76,7 +76,7 @@ pub(super) fn foreign_files(seed: u64) -> Result<Files, String> {
     for _ in 0..3 {
         for mut write in write_rounds(seed ^ 1) {
             write.sequence = 0;
-            // This store may refuse writes that come in this order.
+            // Refusals are expected, because the repeated rounds reuse old tokens.
             let _ = runtime.block_on(store.write(write));
         }
     }

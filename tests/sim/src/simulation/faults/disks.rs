@@ -57,8 +57,8 @@ impl World {
         Some(format!("node {id}, operation {operation} from now"))
     }
 
-    /// Makes a node lose data. In one run it is always the same node, because a cluster does not
-    /// survive if a majority loses its data.
+    /// Makes a node lose data. Within a run, the victim is always the same node, because a cluster
+    /// does not survive if a majority loses its data.
     pub(super) fn inject_data_loss(&mut self, class: FaultClass) -> Option<String> {
         let victim = self.plan.seed % self.plan.initial_members + 1;
         let lies = self.plan.mutation == Some(Mutation::WipedNodeKeepsItsIdentity);
@@ -75,8 +75,8 @@ impl World {
         }
         if class == FaultClass::OldDisk && machine.saved_disk.is_none() {
             machine.saved_disk = Some((machine.disk.image(), machine.disk_id));
-            // Peers recognise the copy because the node was restarted after it, or because its log
-            // has grown.
+            // Peers recognise the copy as stale because the node has restarted since, or because
+            // its log has grown.
             let live = self.plan.copies_disk_while_running();
             if !live {
                 self.perform(Action::KillNode(victim, false));
@@ -132,7 +132,7 @@ impl World {
                 self.stats.count("live copies put back");
             }
             // These restarts raise the copy's incarnation number above the one that its peers
-            // remember. They must still refuse it.
+            // remember. The peers must still refuse the copy.
             for again in 1..=RESTARTS {
                 self.schedule_in(KILLED_AFTER * again, Action::KillNode(victim, false));
             }
@@ -145,8 +145,8 @@ impl World {
     }
 
     /// Whether enough peers would refuse the stale copy: at least one in each majority that
-    /// includes it. Only their durable state counts, because a peer may be killed before the copy
-    /// contacts it.
+    /// includes it. Only the peers' durable state counts, because a peer may be killed before the
+    /// copy contacts it.
     fn is_copy_detectable(&self, victim: u64) -> bool {
         let Some(aware) = self.peers_refusing_saved_disk(victim) else { return false };
         let members = self.members().len();
@@ -221,7 +221,7 @@ impl World {
     }
 }
 
-/// Picks a random bit of a random file, but none of the zeros at the end of the file.
+/// Picks a random bit of a random file, excluding the file's trailing zeros.
 fn pick_bit(disk: &FakeDisk, seed: u64) -> Option<(String, u64)> {
     let mut rng = fastrand::Rng::with_seed(seed);
     let names = disk.names();

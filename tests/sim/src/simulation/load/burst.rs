@@ -42,8 +42,8 @@ impl Scenario {
         for node in 1..=NODES {
             self.check_without_node(node).await?;
         }
-        // By now, more events have occurred than the nodes retain, but none that matches this
-        // watch.
+        // Force the `quiet` watch to resume. More events have occurred than the nodes retain, but
+        // none of them matches it.
         self.break_pipes(3);
         let lease =
             expect_fast("a quiet lease", self.first.acquire("quiet/1").into_future()).await?;
@@ -118,7 +118,7 @@ impl Scenario {
         drop(leases);
         let tokens = expect_fast("the answers to all calls", all(callers)).await?;
         let held: Vec<_> = tokens.into_iter().zip(&self.names).collect();
-        // A node serves 64 calls at a time, so thousands take longer than a few round trips.
+        // A node serves 64 calls at a time, so release in chunks to stay within the latency bound.
         for part in held.chunks(1_000) {
             let releases = part.iter().map(|(token, name)| {
                 let request = pb::ReleaseRequest {
@@ -172,8 +172,8 @@ impl Scenario {
         }
     }
 
-    /// Checks that a watch can resume after the latest event on every node, even one that has not
-    /// applied it yet.
+    /// Checks that a watch can resume after the latest event on every node, even on a node that has
+    /// not applied the event yet.
     async fn check_watch_resumes_on_all_nodes(&self, events: &[WatchEvent]) -> Outcome<()> {
         let after_revision = events.last().map(|event| event.revision.0);
         for node in 1..=NODES {
@@ -192,7 +192,8 @@ impl Scenario {
         let mut watch =
             expect_fast("a second watch", self.watcher.watch("load/", Some(start))).await?;
         read(&mut watch, &mut again, EventKind::Released, 3 * self.names.len()).await?;
-        // A node corrects the time of an event when a later batch arrives with less delay.
+        // Event times may differ slightly, because a node corrects them when a later batch arrives
+        // with less delay.
         let is_same = |(again, first): (&WatchEvent, &WatchEvent)| {
             let mut corrected = again.clone();
             corrected.time_ms = first.time_ms;

@@ -24,7 +24,7 @@ use super::{
 /// Rounds before the first measurement of the memory in use.
 const WARM_UP: usize = 150;
 /// Rounds between the two measurements. Buffers alone cause a difference of up to 320 kB. The
-/// allowed growth is proportional to the rounds, and is 390 kB for this number.
+/// allowed growth is proportional to the rounds, and is 390 kB for 600 rounds.
 const ROUNDS: usize = 600;
 /// Maximum memory growth per lease, in bytes. It is less than the size of one request id.
 const LEAKED_BYTES_MAX: usize = 10;
@@ -106,8 +106,8 @@ impl Scenario {
         for round in rounds {
             self.round(round, session).await?;
         }
-        // A write with many keys makes the store do a checkpoint. Both measurements need one,
-        // because the store keeps changed pages in memory until then.
+        // A write with many keys makes the store do a checkpoint. Both measurements need a
+        // checkpoint, because the store keeps changed pages in memory until then.
         let deletes = Vec::from_iter((0..100).map(|key| Mutation::delete(key.to_string())));
         let token = FencingToken::new(u64::MAX).expect("it is not 0");
         self.store

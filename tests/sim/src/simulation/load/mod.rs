@@ -2,7 +2,7 @@
 //! load exceeds every message, batch and queue limit.
 //!
 //! Most leases last for an hour. So if the production code fails to send a message, no renewal
-//! masks the bug, and the receiver waits too long.
+//! masks the bug, and a latency check fails.
 
 mod burst;
 mod churn;
@@ -95,12 +95,13 @@ pub fn churn(size: usize) -> Result<(), CheckError> {
     let limits = NodeLimits {
         queue_commands_max: 4 * size,
         events_retained_max: 20 * size,
-        // The history is full before the first measurement.
+        // Small enough that the lease history fills up before the first memory measurement.
         history_records_max: 20 * size,
         ..NodeLimits::default()
     };
-    // A hash table with many removals doubles once, at a time that depends on its random seed. For
-    // the request ids of a minute, that adds 480 kB on each node and looks like a leak.
+    // Remember ended request ids only briefly. A hash table with many removals doubles its capacity
+    // once, at a random time. With a minute's worth of ids, that adds 480 kB on each node and looks
+    // like a leak.
     let settings = Settings { ended_memory_ms: 1_000, ..Settings::default() };
     run_scenario(size, limits, settings, 10 * size, |scenario| scenario.churn().boxed())
 }
@@ -246,7 +247,7 @@ fn lease_service(connector: &SimConnector, node: u64) -> LeaseServiceClient<Chan
     LeaseServiceClient::new(connector.connect_lazily(endpoint))
 }
 
-/// A request from a caller that has no client library.
+/// An acquire request for a plain gRPC caller.
 fn request(name: &str, ttl: Duration) -> pb::AcquireRequest {
     pb::AcquireRequest {
         resource: name.to_owned(),
@@ -292,7 +293,7 @@ fn failed_at<E: fmt::Display>(what: &str) -> impl Fn(E) -> CheckError + use<'_, 
     move |error| CheckError(format!("{what}: {error}"))
 }
 
-/// Reads events until there are this many of a kind.
+/// Reads watch events until the given number of events of one kind has arrived.
 async fn read(
     watch: &mut Watch,
     events: &mut Vec<WatchEvent>,

@@ -82,8 +82,8 @@ impl Nodes {
     }
 }
 
-/// Checks that the restored state has the same bytes and reads as the original, and that all claims
-/// end in the same way in both.
+/// Restores the state from its snapshot, and compares it with the original. Both must have the same
+/// bytes, give the same query results, and expire all claims in the same way.
 fn check_state(mut state: LeaseState, size: usize) -> Result<(), String> {
     if state.claims_len() + state.ended_len() < size {
         return Err(format!("the state has fewer than {size} claims and ids"));

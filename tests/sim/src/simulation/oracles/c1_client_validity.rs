@@ -1,8 +1,8 @@
 //! C1: while a client considers its lease valid, the cluster does not grant a conflicting lease.
 //!
-//! At every grant, this oracle reads the state of all earlier leases of the resource, by the clocks
-//! of their clients. The [history](leasehold_history) cannot show this, because clients learn of a
-//! grant only later.
+//! At every grant, this oracle checks whether each earlier lease of the resource is still valid by
+//! its client's clock. The [history](leasehold_history) cannot show this, because clients learn of
+//! a grant only later.
 
 use std::sync::Weak;
 use std::time::Duration;

@@ -1,5 +1,5 @@
 //! F1 and F3 across prunes: a token that the store has refused stays refused, and the store never
-//! refuses the token of a held lease. The history checks the accepted tokens, and F2.
+//! refuses the token of a held lease. The history checker covers accepted tokens and F2.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

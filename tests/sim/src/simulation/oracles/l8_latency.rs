@@ -60,7 +60,7 @@ impl LatencyOracle {
         }
         let mut within = self.allowed_delay(self.ttl);
         if let Record::Acquire(call) = record {
-            // The leader's clock counts the wait, and may be 5 % slow.
+            // The wait is measured on the leader's clock, which may be 5 % slow.
             let wait = Duration::from_millis(call.wait_ms) * 20 / 19;
             within = wait + self.allowed_delay(self.longest_ttl(&call.resource));
             if let Some(token) = call.outcome.ok().and_then(|claim| claim.token) {
@@ -130,7 +130,7 @@ impl Oracle for LatencyOracle {
                 self.events.insert(event.revision.0, at);
             }
             match event.kind {
-                // Hostile clients record nothing.
+                // Skip grants to hostile clients, because these clients record no history.
                 EventKind::Granted { .. } if event.resource.as_str().starts_with(CONTESTED) => {}
                 EventKind::Granted { token, .. } => {
                     self.grants.insert(token, (at, event.resource.clone()));

@@ -1,8 +1,8 @@
-//! The properties that must hold at each moment of a run, one file for each.
+//! Oracles: checks of the properties that must hold at each moment of a run, one file for each.
 //!
-//! Every oracle checks every event. It knows nothing else of the code under test. The batches that
-//! the nodes apply are first merged into one log. The first node that applies a log index
-//! determines its content, and all other nodes must apply the same (I5).
+//! Every oracle checks every event. The events are all that it sees of the code under test. The
+//! batches that the nodes apply are first merged into one log. The first node that applies a log
+//! index determines its content, and all other nodes must apply the same (I5).
 
 mod c1_client_validity;
 mod f1_f3_fence;
@@ -81,7 +81,8 @@ impl Oracles {
             Box::new(s11_replication::ReplicationOracle::default()),
         ];
         oracles.extend(rest);
-        // With a limit of one request per session, a node throttles a busy client for seconds.
+        // L8 is not checked with a limit of one request per session, because a node then throttles
+        // a busy client for seconds.
         if plan.services.session_attempts_max > 1 {
             oracles.push(Box::new(l8_latency::LatencyOracle::new(
                 plan.sync,

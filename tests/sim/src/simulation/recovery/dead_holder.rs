@@ -109,8 +109,8 @@ impl World {
     fn time_limit(&self, ttl: Duration, leaderless: Duration, changes: u32) -> Duration {
         let rate = if self.plan.has(FaultClass::ClockRatesBeyond) { 10 } else { 500 };
         let pulse = Duration::from_millis(self.plan.settings.stamp_interval_ms);
-        // Time to notice a change: the status of a node can be a little old, and a response takes
-        // two fsyncs and two messages.
+        // Time for the simulator to notice a change: a node's status can lag slightly, and a
+        // response takes two fsyncs and two messages.
         let notice = self.plan.timing.heartbeat / 10 + STEP * 4 + self.plan.sync * 4;
         ttl + ttl / rate + leaderless + (pulse + notice * 2) * (changes + 1) + RESPONSE_DELAY
     }

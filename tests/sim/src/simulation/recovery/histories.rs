@@ -17,7 +17,7 @@ use leasehold_history::record::{EventKind, Record};
 use leasehold_history::{self as history, History, Property};
 use leasehold_testkit::clients::{Outcome, RACED, counter, latest, raced_reads, total};
 
-/// Time to read all counters.
+/// Timeout for reading all counters.
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl World {
@@ -57,8 +57,8 @@ impl World {
         }
     }
 
-    /// Gives a new request id to a claim that was made after the cluster had forgotten its id. A
-    /// frozen node can hold a copy of a request for longer than `ended_memory`.
+    /// Treats a request id as a new claim if it reappears after the cluster has forgotten it. This
+    /// happens if a frozen node holds a copy of a request for longer than `ended_memory_ms`.
     fn allow_for_forgotten_ids(&self, records: &mut [Record]) {
         // A fast clock shortens the retention time by up to 13 %.
         let memory_ns = self.plan.settings.ended_memory_ms * 85 / 100 * 1_000_000;

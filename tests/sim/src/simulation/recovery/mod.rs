@@ -8,8 +8,8 @@
 //! * One of three further checks, chosen by the seed. L2: the resource of a dead holder becomes
 //!   free. L4: the same while leadership keeps changing. L3: leadership is stable if only one node
 //!   reaches all others.
-//! * L5: nothing is left of claims that have ended.
-//! * L6: every application gets its last response, and its client ends.
+//! * L5: ended claims leak no state.
+//! * L6: every application gets its last response, and its client exits.
 //! * I5: all members have the same state.
 //! * S1 to S10: the records of the clients are a correct history.
 
@@ -77,7 +77,7 @@ impl World {
             RecoveryCheck::DeadHolderAndElections => self.check_dead_holder_expires(true).await?,
             RecoveryCheck::StarTopology => self.check_star_topology().await?,
         }
-        // A client may need 50 s to end, and its last request can leave a lease of 35 s.
+        // A client may need 50 s to exit, and its last request can leave a lease that lasts 35 s.
         let everything_over = Duration::from_secs(85) + Duration::from_millis(self.plan.ttl_ms.1);
         self.check_no_leaked_claims(everything_over).await?;
         self.check_clients_exit().await?;

@@ -8,7 +8,8 @@ use super::super::process::{self, true_time};
 use super::super::world::World;
 use super::{REQUEST_TIMEOUT, new_violation};
 
-/// The longest wait limit of an application, and the timeout of its request.
+/// How long a client may take to exit: the longest wait limit of an application, plus the timeout
+/// of its request.
 const CLIENT_EXIT_TIMEOUT: Duration = Duration::from_secs(50);
 
 impl World {

@@ -83,7 +83,8 @@ struct HostileClients {
     rng: fastrand::Rng,
     /// The client that sends the current message.
     client: u64,
-    /// Number of messages so far. It makes attempts, holders, keys and forged tokens unique.
+    /// Number of messages so far. It is used to generate unique attempt numbers, holders, keys and
+    /// forged tokens.
     sent: u64,
     /// The open streams of requests, by client and method.
     streams: BTreeMap<(u64, &'static str), UnboundedSender<Bytes>>,
@@ -275,7 +276,7 @@ impl HostileClients {
         lease::SetNoteRequest { request_id: self.request_id(), note: "x".to_owned(), sequence: 0 }
     }
 
-    /// The grant of a recent lease. In half of all cases, one of its parts is wrong.
+    /// The grant of a recent lease. In half of all cases, one of its fields is deliberately wrong.
     fn fence(&mut self) -> FencedAccess {
         let lease::Lease { resource, fenced_as, token, proof, .. } = self.lease();
         let resource = if fenced_as.is_empty() { resource } else { fenced_as };

@@ -77,15 +77,15 @@ pub(super) struct ResponseSummary {
     pub(super) cluster_id: String,
     pub(super) leases: Vec<lease::Lease>,
     pub(super) is_waiting: bool,
-    /// The permissions to see the resources in the message.
+    /// The permissions that a client needs to see the resources in this message.
     pub(super) needs: Vec<Requirement>,
     /// The keys and any forged token in the store's response.
     pub(super) traces: Vec<String>,
 }
 
 impl Method {
-    /// # Panics
-    /// If the method is new, because the monitor must learn which permission it needs.
+    /// # Panics If the method is unknown. Add each new method here, so that the monitor knows which
+    /// permission it needs.
     pub(super) fn of(path: &str) -> Self {
         let name = path.rsplit('.').next().and_then(|name| name.split_once('/'));
         match name.unwrap_or_default() {
@@ -215,7 +215,7 @@ pub(super) fn failure_in(headers: &HeaderMap) -> (Option<ResponseSummary>, Vec<u
     (reply, bytes)
 }
 
-/// Converts all messages in a frame. The gRPC library puts only whole messages into a frame.
+/// Converts all messages in a frame. tonic never splits a message across frames.
 fn map_messages<M: prost::Message + Default, T>(
     mut data: Bytes,
     convert: impl Fn(M) -> T,

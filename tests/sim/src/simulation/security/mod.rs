@@ -102,8 +102,8 @@ impl SecurityHarness {
         Some(Arc::new(CallInterceptor { security: self.clone(), call, client, method }))
     }
 
-    /// Parses this version of the rules with the production code. The monitor judges the server by
-    /// it from now on.
+    /// Parses this version of the rules with the production code. From now on, the monitor checks
+    /// the server against this version.
     fn load(&self, server: Host, version: u64) -> Arc<Rules> {
         let model = AccessModel::new(self.seed, version);
         let rules = Rules::read(model.to_string().as_bytes()).expect("valid rules");
@@ -140,7 +140,7 @@ impl SecurityHarness {
             let new = self.load(server, version);
             if self.mutation != Some(Mutation::ServersKeepOldRules) {
                 // Wakes all tasks in a fixed order first, because tokio wakes the receivers of a
-                // watch in random order.
+                // watch channel in random order.
                 process::resume(pid);
                 rules.send_replace(new);
             }
@@ -148,7 +148,7 @@ impl SecurityHarness {
     }
 }
 
-/// The rules and keys of a server that starts.
+/// The access rules and grant keys for a server that is starting.
 pub(crate) fn protection(network: &Network, server: Host, pid: Pid) -> Protection {
     let Some(security) = network.security() else { return Protection::default() };
     let first = usize::from(matches!(server, Host::Node(id) if id % 2 == 0));
@@ -162,7 +162,7 @@ pub(crate) fn protection(network: &Network, server: Host, pid: Pid) -> Protectio
     Protection { rules, grant_keys, accepts_plain_text: false }
 }
 
-/// Shows the monitor what a server reads and sends in one call.
+/// Passes the bytes that a server reads and sends in one call to the monitor.
 pub(crate) struct CallInterceptor {
     security: SecurityHarness,
     call: u64,
@@ -248,7 +248,8 @@ impl World {
             SimEvent::Applied { change: Change::Batch(batch), .. } => {
                 batch.events.iter().for_each(|event| monitor.applied(event));
             }
-            // A session that has lost events learns of its claims only at their next renewal.
+            // The time bound of A5 applies only if nodes keep all events. A session that has missed
+            // events learns the state of its claims only at their next renewal.
             SimEvent::FaultFree { is_fault_free } => {
                 monitor.set_fault_free(*is_fault_free && self.plan.keeps_events())
             }

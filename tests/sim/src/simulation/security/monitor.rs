@@ -30,7 +30,8 @@ const WATCH_SENDS_WITHIN: Duration = Duration::from_millis(20);
 /// How soon a healthy cluster must end a watch or a waiting claim after its permission is revoked.
 const ENDS_WITHIN: Duration = Duration::from_millis(500);
 
-/// The last 16 bytes of a secret, or the last 16 of its hexadecimal digits.
+/// The pattern that the leak check searches for: the last 16 bytes of a secret, or its last 16
+/// hexadecimal digits.
 type SecretPattern = [u8; 16];
 
 #[derive(Default)]
@@ -55,7 +56,7 @@ pub(super) struct Monitor {
     traces: BTreeSet<String>,
     /// For each request id, the principals that have claimed with it, and the resources.
     claimed: BTreeMap<Vec<u8>, Vec<(String, Vec<Requirement>)>>,
-    /// The holders whose claims wait.
+    /// The holder names of the waiting claims.
     waiting: BTreeSet<String>,
     revision: u64,
     violation: Option<Violation>,
@@ -177,8 +178,8 @@ impl Monitor {
         self.note_trace(holder, false);
     }
 
-    /// Records that the message with this unique string was denied, or that it took effect. The two
-    /// can be observed in either order.
+    /// Records that the message with this unique string was denied, or that it took effect. Both
+    /// together are a violation, and they can be observed in either order.
     fn note_trace(&mut self, trace: &str, is_denied: bool) {
         if is_denied { &mut self.denied } else { &mut self.traces }.insert(trace.to_owned());
         if self.denied.contains(trace) && self.traces.contains(trace) {
@@ -324,7 +325,8 @@ impl Monitor {
             }
         }
         let is_denied = matches!(&*reply.reason, "NOT_ALLOWED" | "NOT_AUTHENTICATED" | "BAD_PROOF");
-        // An honest client is denied only if it has lost its proof.
+        // Denying an honest client is always a violation. It can happen only if the client has lost
+        // its proof.
         if !verdicts.contains(&!is_denied) || is_denied && !call.is_hostile {
             let is_about_proof = !is_proven || reply.reason == "BAD_PROOF";
             let rules = self.rules_since(call.server, since).map(AccessModel::to_string);
@@ -367,7 +369,7 @@ impl Monitor {
     }
 }
 
-/// The principal that has acquired a lease. Each holder begins with the number of its client:
+/// The principal that has acquired a lease. Each holder name begins with its client's name, as in
 /// `client-3x`.
 fn owner_of(lease: &Lease) -> String {
     let client = lease.holder.trim_start_matches("client-").split('x').next();
@@ -402,7 +404,8 @@ impl Default for Secrets {
 }
 
 impl Secrets {
-    /// Adds a secret, and returns its two forms. `None` if it is too short to be one.
+    /// Adds a secret, and returns its raw and hexadecimal patterns. Returns `None` if it is shorter
+    /// than 16 bytes.
     fn keep(&mut self, kind: &'static str, secret: &[u8]) -> Option<[SecretPattern; 2]> {
         let raw: SecretPattern = *secret.last_chunk()?;
         let digits = format!("{:032x}", u128::from_be_bytes(raw));
