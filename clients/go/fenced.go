@@ -207,7 +207,7 @@ func (f *FencedStore) send(ctx context.Context, write *call, request storeReques
 	switch failure, isOwn := err.(*Error); {
 	case !isOwn || failure.Is(ErrClosed):
 	case failure.Reason == "VERSION_MISMATCH" || failure.Reason == "VALUE_TOO_LARGE":
-	// These refusals consume the sequence number, so all attempts get the same response.
+		// These refusals consume the sequence number, so all attempts get the same response.
 	case write.unsettled > 0 && !failure.Is(ErrUnavailable):
 		err = newError("OUTCOME_UNKNOWN", "a write got no response, and its retry was refused: %s", failure.Message)
 	case write.unsettled == 0 && failure.isFault():

@@ -113,7 +113,7 @@ table! {
             why: EndReason,
         } => "ENDED", FailedPrecondition, LEASE_LOST, NOT_APPLIED, NEVER;
         /// The request id belongs to a claim with a different principal, resource, holder, ttl,
-        /// kind or lock-delay.
+        /// kind, lock-delay or `hold_at_least`.
         ///
         /// Use a new random request id for each claim.
         #[error("this request id belongs to a claim with a different {field}; use a new request \

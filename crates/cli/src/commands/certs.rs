@@ -12,7 +12,7 @@ use crate::output::{print_line, say};
 ///
 /// Writes a certificate authority (ca), a certificate for the servers, one for each client, and a
 /// CA and a certificate for peer connections (peer-ca, peer). Each has a NAME.pem and a NAME.key.
-/// They are valid for a year.
+/// The CAs are valid for ten years, and the other certificates for one year.
 ///
 /// Existing files are never replaced. To add clients, run the command again with --client. To renew
 /// a certificate, delete its two files and run the command again. For a server or peer certificate,

@@ -319,8 +319,8 @@ pub(crate) async fn run(common: &Common, args: &DataArgs) -> Result<Exit, Failur
             common.output.show(&adoption)?;
             if adoption.refuses_holders {
                 say(
-                    "leasehold: the store refuses all existing leases: holders must acquire again, \
-                     and groups of shared leases must end",
+                    "leasehold: the store refuses all existing leases: holders must acquire again; \
+                     for shared leases, all readers of the resource must release first",
                 );
             }
             say(
