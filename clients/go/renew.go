@@ -11,7 +11,7 @@ import (
 
 const (
 	// The renewer reads the clock at least this often, because Go's timers stop while the machine is suspended.
-	watchInterval = 200 * time.Millisecond
+	clockPollInterval = 200 * time.Millisecond
 	// The renewer's sleep time when there are no leases.
 	never time.Duration = math.MaxInt64
 	// The maximum number of leases in one Renew call. The cluster allows 5,000.
@@ -120,7 +120,7 @@ func (c *Client) renewer() {
 		if wait == 0 {
 			c.visitBy(now.Add(c.visit(now)))
 		} else if wait < never/2 {
-			timer.Reset(min(wait, watchInterval))
+			timer.Reset(min(wait, clockPollInterval))
 		}
 	}
 }

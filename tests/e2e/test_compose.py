@@ -20,7 +20,7 @@ PROJECT = f"leasehold-test-{os.getpid()}"
 NODES = ["lease-1", "lease-2", "lease-3"]
 EXEC_IN_NODE = ["docker", "compose", "exec", "-T", "lease-1"]
 # A short grace period is safe, because no program uses the long leases that the tests leave behind.
-NO_GRACE = "1s --holders-stopped"
+SHORT_GRACE = "1s --holders-stopped"
 
 
 @pytest.fixture(scope="module")
@@ -196,7 +196,7 @@ class TestWithoutTls:
         backup, restore = remedy("cluster backup"), remedy("cluster restore")
         shell(backup)
         wipe_volumes("lease-2")
-        shell(restore.replace("DURATION", NO_GRACE))
+        shell(restore.replace("DURATION", SHORT_GRACE))
         shell(remedy("data adopt"))
         wait_for_verdict_healthy()
         assert "54321" in client.run("cluster", "set")
@@ -233,7 +233,7 @@ class TestWithTls:
         client.run("lock", "compose/saved", "--", client.binary, "data", "put", "compose/saved", "owner", "me")
         shell(documented("cluster backup"))
         wipe_volumes(*NODES)
-        shell(documented("cluster restore").replace("2m", NO_GRACE))
+        shell(documented("cluster restore").replace("2m", SHORT_GRACE))
         shell(documented("data restore"))
         wait_for_verdict_healthy()
         assert "54321" in client.run("cluster", "set")

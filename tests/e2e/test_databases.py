@@ -24,7 +24,7 @@ ROWS = itertools.count(100)
 
 
 class Database:
-    """Subclasses define `options` for `connect`, and `without_stamp`: text replacements that make a read no longer raise the fence."""
+    """Subclasses define `options` for `connect`, and `without_fenced_read`: text replacements that make a read no longer raise the fence."""
 
     def source(self):
         return block(DOCUMENT, f"# fenced_{type(self).__name__.lower()}.py")
@@ -72,7 +72,7 @@ def sql_without_stamp(token):
 
 
 class SQLite(Database):
-    statements, without_stamp = 4, sql_without_stamp(":token")
+    statements, without_fenced_read = 4, sql_without_stamp(":token")
 
     def __init__(self, directory):
         self.options = {"path": directory / "bank.db"}
@@ -84,7 +84,7 @@ class SQLite(Database):
 
 
 class MySQL(Database):
-    statements, without_stamp, sending_method = 4, sql_without_stamp("%(token)s"), "query"
+    statements, without_fenced_read, sending_method = 4, sql_without_stamp("%(token)s"), "query"
 
     def __init__(self, directory):
         socket, setup = directory / "mysql.socket", directory / "setup.sql"
@@ -111,7 +111,7 @@ class MySQL(Database):
 
 class Redis(Database):
     statements, sending_method = 2, "execute_command"
-    without_stamp = [
+    without_fenced_read = [
         ("redis.call('HSET', KEYS[1], 'fence', token)", ""),
         ("ARGV[2]", "ARGV[2], 'fence', ARGV[1]"),
         ("redis.call('HGET', KEYS[1], 'fence') ~=", "(redis.call('HGET', KEYS[1], 'fence') or '0') >"),
@@ -208,7 +208,7 @@ def overlap(fence, old, new):
 def test_an_update_is_lost_only_if_the_token_is_not_written_before_the_read(database, tokens):
     old, new = tokens
     assert overlap(database.connect(), old, new) == (False, True, 1)
-    assert overlap(database.connect(database.without_stamp), old, new) == (True, True, 1)
+    assert overlap(database.connect(database.without_fenced_read), old, new) == (True, True, 1)
 
 
 def test_updates_are_not_lost_in_any_statement_interleaving(database, tokens):

@@ -81,7 +81,7 @@ impl Watchdog {
 
     /// Sends a new deadline: one ttl after this clock reading.
     fn send_bound(&mut self, from: &Reading) {
-        self.send(&json!({"Bound": {
+        self.send(&json!({"Deadline": {
             "monotonic": from.monotonic, "raw": from.raw, "boot": from.boot,
             "after": self.ttl,
         }}));
@@ -165,7 +165,7 @@ fn a_go_message_after_the_deadline_does_not_start_the_command() {
     watchdog.send(&json!("Go"));
     wait_for("the bound to pass", || watchdog.time_to_first_bound().is_zero().then_some(()));
     watchdog.signal(Signal::CONT);
-    assert_eq!(watchdog.receive()["Finished"]["stopped"], "BoundNear");
+    assert_eq!(watchdog.receive()["Finished"]["stopped"], "DeadlineNear");
     assert!(!marker.exists());
 }
 
@@ -178,7 +178,7 @@ fn a_duplicate_deadline_message_does_not_extend_the_deadline() {
         watchdog.send_bound(&first);
         none_runs(&pids).then_some(())
     });
-    assert_eq!(watchdog.receive()["Finished"]["stopped"], "BoundNear");
+    assert_eq!(watchdog.receive()["Finished"]["stopped"], "DeadlineNear");
 }
 
 #[test]

@@ -55,11 +55,11 @@ pub enum Scope<'a> {
     /// All resources whose names start with this text.
     Prefix(&'a str),
     /// At least one resource.
-    Somewhere,
+    AnyResource,
     /// The server as a whole.
     Server,
     /// Any resource with any permission: every rule that matches the principal allows the call.
-    Anything,
+    AnyPermission,
 }
 
 impl Scope<'_> {
@@ -67,7 +67,7 @@ impl Scope<'_> {
     pub const fn name(&self) -> &str {
         match self {
             Self::Resource(name) | Self::Prefix(name) => name,
-            Self::Somewhere | Self::Server | Self::Anything => "",
+            Self::AnyResource | Self::Server | Self::AnyPermission => "",
         }
     }
 
@@ -78,14 +78,14 @@ impl Scope<'_> {
             Self::Resource(name) => rule_covers(resources, name),
             Self::Prefix(prefix) => is_prefix && prefix.starts_with(resources),
             Self::Server => resources.is_empty(),
-            Self::Somewhere | Self::Anything => true,
+            Self::AnyResource | Self::AnyPermission => true,
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Scope::{Anything, Prefix, Resource, Server};
+    use super::Scope::{AnyPermission, Prefix, Resource, Server};
 
     #[test]
     fn a_rule_matches_an_exact_name_a_prefix_or_all_resources() {
@@ -115,7 +115,7 @@ mod tests {
             (Prefix(""), "", true),
             (Server, "billing/", false),
             (Server, "", true),
-            (Anything, "billing", true),
+            (AnyPermission, "billing", true),
         ] {
             assert_eq!(scope.is_within(resources), is_within, "{scope:?} in {resources:?}");
         }

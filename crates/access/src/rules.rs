@@ -122,7 +122,7 @@ impl Rules {
         scope: Scope<'_>,
     ) -> Option<&Rule> {
         self.rules.iter().find(|rule| {
-            (scope == Scope::Anything || rule.may.contains(&permission))
+            (scope == Scope::AnyPermission || rule.may.contains(&permission))
                 && rule.resources.iter().any(|resources| scope.is_within(resources))
                 && rule.principals.iter().any(|pattern| pattern.matches(principal))
         })
@@ -225,10 +225,13 @@ mod tests {
         assert_eq!(matching_rule_number("cn:operator", Permission::Hold, bill), None);
         assert_eq!(matching_rule_number("bearer:ci", Permission::Admin, Scope::Server), None);
         assert_eq!(
-            matching_rule_number("cn:operator", Permission::Inspect, Scope::Anything),
+            matching_rule_number("cn:operator", Permission::Inspect, Scope::AnyPermission),
             Some(2)
         );
-        assert_eq!(matching_rule_number("cn:nobody", Permission::Inspect, Scope::Anything), None);
+        assert_eq!(
+            matching_rule_number("cn:nobody", Permission::Inspect, Scope::AnyPermission),
+            None
+        );
     }
 
     #[test]

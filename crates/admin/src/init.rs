@@ -113,7 +113,7 @@ impl Admin {
         let mut nodes = nodes?;
         // Check only once, because later the endpoints may point to the new cluster.
         let wait = straggler_wait(self.now() - since);
-        self.refuse_emptied_members(leader, &nodes, options, wait).await?;
+        self.refuse_reused_addresses(leader, &nodes, options, wait).await?;
         let mut earlier_leases = options.earlier_leases.clone();
         loop {
             check_compatible(&nodes)?;
@@ -173,7 +173,7 @@ impl Admin {
     /// Fails if one of these nodes has taken over the address of a member of the cluster at the
     /// endpoints. A new cluster at that address would serve the same clients. A cluster that has
     /// lost its majority may be replaced, but only with a grace period or from a backup.
-    async fn refuse_emptied_members(
+    async fn refuse_reused_addresses(
         &self,
         leader: Option<NodeConnection>,
         nodes: &NodeInfos,

@@ -173,7 +173,7 @@ pub enum LostReason {
     /// No renewal succeeded before the validity ran out. The client also releases the lease in the
     /// background, because the cluster may still have it.
     #[error("no renewal was confirmed in time")]
-    BoundPassed,
+    ValidityExpired,
     /// The validity ran out after [`max_hold`](crate::AcquireBuilder::max_hold).
     #[error("it was not renewed after its max_hold")]
     MaxHold,

@@ -11,7 +11,7 @@ pub use crate::error::{outcome_unknown, unreadable};
 pub use crate::lease::acquire::TTL_DEFAULT;
 use crate::lease::client::Client;
 use crate::lease::guard::LeaseGuard;
-pub use crate::lease::validity::{Validity, proven_until};
+pub use crate::lease::validity::{Validity, valid_until_from_response};
 pub use crate::random::Random;
 use crate::store::client::StoreClient;
 use crate::transport::channels::Link;

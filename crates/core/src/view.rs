@@ -88,7 +88,7 @@ impl LeaseState {
 
     /// The end of the grace period. Until then, no lease is granted, because clients may still hold
     /// leases of a lost cluster.
-    pub fn closed_until(&self) -> LeaseTime {
+    pub fn grace_period_end(&self) -> LeaseTime {
         self.counters.grace_period_end
     }
 

@@ -43,9 +43,9 @@ impl Context {
         match rpc.needs {
             Needs::Resource(permission) => self.require(permission, Scope::Resource(name)),
             Needs::Prefix(permission) => self.require(permission, Scope::Prefix(name)),
-            Needs::OfClaim(permission) => self.require(permission, Scope::Somewhere),
+            Needs::OfClaim(permission) => self.require(permission, Scope::AnyResource),
             Needs::Server(permission) => self.require(permission, Scope::Server),
-            Needs::AnyPermission => self.require(Permission::Inspect, Scope::Anything),
+            Needs::AnyPermission => self.require(Permission::Inspect, Scope::AnyPermission),
             Needs::Nothing(_) => self.authenticate(),
         }
     }

@@ -69,7 +69,7 @@ impl<RT: AsyncRuntime> ReadIndexes<RT> {
         use pb::read_index_reply::Outcome;
         let Replica { peers, leader_view, timing, .. } = &*self.replica;
         let call = rpc::ReadIndex(pb::ReadIndexRequest {});
-        let asked = peers.call(leader, Lane::Urgent, call, timing.answer_max);
+        let asked = peers.call(leader, Lane::Urgent, call, timing.rpc_timeout);
         let asked = tokio::select! {
             biased;
             asked = self.replica.timeout(timing.barrier_deadline, asked) => asked,

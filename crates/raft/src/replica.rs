@@ -71,10 +71,10 @@ impl<RT: AsyncRuntime> Replica<RT> {
         fit: impl Fn(NodeId) -> bool,
     ) -> Option<NodeId> {
         let reached = metrics.replication.as_ref()?;
-        let trust = self.timing.election_max + self.latencies.allowance();
+        let silence_max = self.timing.election_max + self.latencies.allowance();
         let priority = |id| self.latencies.priority(id);
         let is_healthy =
-            |id| self.quorum.silence(id) < trust && priority(id) != Some(Priority::UNFIT);
+            |id| self.quorum.silence(id) < silence_max && priority(id) != Some(Priority::UNFIT);
         let voters = metrics.membership_config.voter_ids();
         let voters = voters.filter(|id| *id != metrics.id && fit(*id) && is_healthy(*id));
         let logs = voters.filter_map(|id| Some((reached.get(&id).copied().flatten()?, id)));
@@ -115,7 +115,7 @@ impl<RT: AsyncRuntime> Replica<RT> {
         lane: Lane,
     ) -> Result<pb::IntroduceReply, PeerFault> {
         let call = rpc::Introduce(pb::IntroduceRequest::default());
-        self.peers.call(node, lane, call, self.timing.answer_max).await
+        self.peers.call(node, lane, call, self.timing.rpc_timeout).await
     }
 
     /// Runs `work` with a timeout, which is extended if disks or links are slow.

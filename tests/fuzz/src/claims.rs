@@ -337,7 +337,7 @@ impl Harness {
                     assert!(!validity.bound().has_come(&self.now), "granted, and over already");
                     reported.granted = Some(token);
                 }
-                ClaimEvent::Proven(validity) => {
+                ClaimEvent::ValidityChanged(validity) => {
                     assert!(
                         reported.granted.is_some() && !reported.lost,
                         "a lost lease stays lost"

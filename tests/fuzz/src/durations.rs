@@ -7,7 +7,7 @@ use arbitrary::Arbitrary;
 use leasehold_api::{duration_from_ms, duration_from_std, std_from_duration};
 use leasehold_client::LeaseState;
 use leasehold_client::fuzz::Timeouts;
-use leasehold_client::internal::{Validity, proven_until};
+use leasehold_client::internal::{Validity, valid_until_from_response};
 use leasehold_clock::Reading;
 use leasehold_fence::{Admission, Floor, Mark};
 use leasehold_types::{FencingToken, LeaseTime, LeaseTtl, WaitLimit};
@@ -127,7 +127,7 @@ fn later(sent: Reading, proof: &Proof) -> Reading {
 
 /// Checks that the bound is exactly `valid_for * 999 / 1001 - 2 ms`, rounded down.
 fn check_safety_margin(sent: Reading, now: Reading, valid_for: Duration) {
-    let bound = proven_until(sent, valid_for);
+    let bound = valid_until_from_response(sent, valid_for);
     let trusted = bound.remaining(&sent).as_nanos();
     let exact = (valid_for.as_nanos() * 999 / 1001).min(u64::MAX.into());
     assert_eq!(trusted, exact.saturating_sub(GRANULARITY_NS));

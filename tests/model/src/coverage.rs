@@ -44,7 +44,7 @@ coverage_points! {
     LateCommit = "an entry commits after its stamp",
     Frozen = "a leader is frozen",
     DeposedRefused = "a deposed leader's proposal is refused",
-    BoundPassed = "a lease expires on its holder's clock",
+    ValidityExpired = "a lease expires on its holder's clock",
     LeaseOutlivesValidity = "a lease outlives its client-side validity",
     ClientCrashed = "a holder crashes",
     MessageLost = "a message is lost",

@@ -4,9 +4,9 @@
 //! slots and lock-delays. The rest of this crate models the lease protocol: one resource, two or
 //! three clients, a leader, a deposed leader, a replicated log, a network, drifting clocks, and a
 //! fenced store. Production code makes all decisions: [`leasehold_core::LeaseState::apply`],
-//! [`leasehold_fence::Mark`] and [`leasehold_client::internal::proven_until`]. Only the glue
-//! between them is modelled. Time moves in ticks of one second. Between two ticks, events happen in
-//! any order. A *pulse* is a log entry with a timestamp and no commands.
+//! [`leasehold_fence::Mark`] and [`leasehold_client::internal::valid_until_from_response`]. Only
+//! the glue between them is modelled. Time moves in ticks of one second. Between two ticks, events
+//! happen in any order. A *pulse* is a log entry with a timestamp and no commands.
 //!
 //! Reading order: `config` (the bounds), `state`, `action` and `step` (the transitions), `leader`,
 //! `client`, `store` and `tick` (what each component does in a step), `properties` (what must

@@ -77,12 +77,12 @@ impl SystemState {
             claim.since_first = (claim.since_first + 1).min(config.retry_window + 1);
         }
         let left = remaining_ns(claim.trusted_ns, passed_ms);
-        let bound_passed = claim.trusted_ns > 0 && left == 0;
+        let validity_expired = claim.trusted_ns > 0 && left == 0;
         claim.trusted_ns = left;
-        if bound_passed {
+        if validity_expired {
             claim.intent = ClientIntent::Release;
             let request = number(client, claim.ordinal);
-            self.coverage.insert(CoveragePoint::BoundPassed);
+            self.coverage.insert(CoveragePoint::ValidityExpired);
             if self.lease.view().claim(request).is_some() {
                 self.coverage.insert(CoveragePoint::LeaseOutlivesValidity);
             }

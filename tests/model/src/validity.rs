@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use leasehold_client::Moment;
-use leasehold_client::internal::proven_until;
+use leasehold_client::internal::valid_until_from_response;
 use leasehold_clock::Reading;
 
 use crate::config::Config;
@@ -17,7 +17,7 @@ pub(crate) fn proven_ns(config: &Config, valid_for_ms: u64, elapsed_ms: u64) -> 
     let sent = reading(0);
     let until = match config.mutant {
         Mutant::NoDriftMargin => Moment::new(sent, valid_for),
-        _ => proven_until(sent, valid_for),
+        _ => valid_until_from_response(sent, valid_for),
     };
     let now = match config.mutant {
         Mutant::TtlFromReceipt => sent,

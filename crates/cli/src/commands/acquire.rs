@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold_client::internal::proven_until;
+use leasehold_client::internal::valid_until_from_response;
 use leasehold_client::{Client, Error, LeaseGuard, Moment};
 use leasehold_clock::{Clock, MachineClock};
 use leasehold_types::LeaseKind;
@@ -119,7 +119,7 @@ async fn renew_if_aged(client: &Client, lease: &LeaseGuard) -> Result<Moment, Er
         return Ok(lease.bound());
     }
     let renewed = client.renew(&[], &[lease.request_id()]).await?.remove(0)?;
-    Ok(proven_until(now, Duration::from_millis(renewed.valid_for_ms)))
+    Ok(valid_until_from_response(now, Duration::from_millis(renewed.valid_for_ms)))
 }
 
 /// Prints the lease on another thread, because a full pipe blocks the write.

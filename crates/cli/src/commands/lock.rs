@@ -132,7 +132,7 @@ pub(crate) async fn run(common: &Common, args: &LockArgs) -> Result<Exit, Failur
     };
     let outcome = job.supervise(&lease, &mut signals).await;
     // Free the resource early only if the job itself failed, so that another host can retry.
-    let stays_closed = !hold_at_least.is_zero()
+    let keeps_lock_delay = !hold_at_least.is_zero()
         && match outcome {
             Ok(Outcome::Ended {
                 status: 1..,
@@ -143,7 +143,7 @@ pub(crate) async fn run(common: &Common, args: &LockArgs) -> Result<Exit, Failur
             Ok(_) => true,
             Err(_) => false,
         };
-    conclude(common, &client, lease, outcome, stays_closed).await
+    conclude(common, &client, lease, outcome, keeps_lock_delay).await
 }
 
 impl JobArgs {
@@ -213,14 +213,14 @@ impl JobArgs {
     }
 }
 
-/// Ends the lease after its command, and returns the exit status. With `stays_closed`, the
+/// Ends the lease after its command, and returns the exit status. With `keeps_lock_delay`, the
 /// lock-delay applies although the work has stopped.
 pub(super) async fn conclude(
     common: &Common,
     client: &Client,
     lease: LeaseGuard,
     outcome: io::Result<Outcome>,
-    stays_closed: bool,
+    keeps_lock_delay: bool,
 ) -> Result<Exit, Failure> {
     let (has_work_stopped, result) = match outcome {
         Ok(Outcome::Ended { status, was_killed, .. }) => (!was_killed, Ok(Exit::Command(status))),
@@ -249,7 +249,7 @@ pub(super) async fn conclude(
         }
         Err(error) => (true, Err(Failure::other(format!("the command was not started: {error}")))),
     };
-    let ended = release_lease(common, lease, has_work_stopped && !stays_closed).await;
+    let ended = release_lease(common, lease, has_work_stopped && !keeps_lock_delay).await;
     result.and_then(|exit| ended.map(|()| exit))
 }
 

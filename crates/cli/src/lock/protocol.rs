@@ -23,7 +23,7 @@ use super::schedule::Cause;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum ToWatchdog {
     /// The lease is guaranteed to be held until this instant.
-    Bound(WireMoment),
+    Deadline(WireMoment),
     /// Start the command.
     Go,
     /// Kill the command, because the lease is lost.
@@ -137,8 +137,8 @@ mod tests {
     #[test]
     fn a_delayed_message_does_not_move_the_deadline() {
         let deadline = Moment::new(at(10), Duration::from_secs(10));
-        let text = line(&ToWatchdog::Bound(WireMoment::relative_to(&at(12), &deadline)));
-        let Ok(ToWatchdog::Bound(wire)) = parse(&text) else { panic!("{text}") };
+        let text = line(&ToWatchdog::Deadline(WireMoment::relative_to(&at(12), &deadline)));
+        let Ok(ToWatchdog::Deadline(wire)) = parse(&text) else { panic!("{text}") };
         for seconds in [12, 15, 19, 20, 30] {
             let now = at(seconds);
             assert_eq!(Moment::from(wire).remaining(&now), deadline.remaining(&now));

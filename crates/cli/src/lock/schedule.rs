@@ -76,7 +76,7 @@ impl Timing {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) enum Cause {
     /// Renewals got no response until the lease's deadline was near.
-    BoundNear,
+    DeadlineNear,
     /// The cluster said that the lease has ended, or the lease of an outer `lock` may have ended.
     LeaseLost,
     /// The supervisor, which renews the lease, has died.
@@ -149,7 +149,7 @@ impl Schedule {
                 Some(Signal::KILL)
             }
             Phase::Guarding if self.time_until_sigterm(now).is_zero() => {
-                self.stop(Cause::BoundNear, now)
+                self.stop(Cause::DeadlineNear, now)
             }
             Phase::Stopping { cause, since }
                 if self.time_until_sigkill(cause, &since, now).is_zero() =>
@@ -227,7 +227,7 @@ mod tests {
             signals(&mut schedule, 0, 9_000),
             [(3_000, Signal::TERM), (3_600, Signal::KILL)]
         );
-        assert_eq!(schedule.cause(), Some(Cause::BoundNear));
+        assert_eq!(schedule.cause(), Some(Cause::DeadlineNear));
     }
 
     #[test]

@@ -170,7 +170,7 @@ impl Supervisor {
         let mut reader = BufReader::new(reader).lines();
         let deadline_sent = lease.bound();
         let first =
-            ToWatchdog::Bound(WireMoment::relative_to(&MachineClock.read(), &deadline_sent));
+            ToWatchdog::Deadline(WireMoment::relative_to(&MachineClock.read(), &deadline_sent));
         writer.write_all(line(&first).as_bytes()).await?;
         let group =
             match tokio::time::timeout(WATCHDOG_START_TIMEOUT, next_message(&mut reader)).await {
@@ -257,7 +257,7 @@ impl Supervisor {
     /// Sends the watchdog the deadline of the lease, if it has changed since the last one was sent.
     fn send_deadline(&mut self, lease: &LeaseGuard, now: &Reading) {
         let deadline = lease.bound();
-        let message = ToWatchdog::Bound(WireMoment::relative_to(now, &deadline));
+        let message = ToWatchdog::Deadline(WireMoment::relative_to(now, &deadline));
         if deadline != self.deadline_sent && self.send(&message) {
             self.deadline_sent = deadline;
         }
@@ -301,7 +301,9 @@ impl Supervisor {
                 has_daemons,
             },
             Some(Cause::MaxRun) => Outcome::TimedOut { max_run: self.limits.max_run() },
-            Some(Cause::BoundNear | Cause::LeaseLost | Cause::SupervisorGone) => Outcome::LeaseLost,
+            Some(Cause::DeadlineNear | Cause::LeaseLost | Cause::SupervisorGone) => {
+                Outcome::LeaseLost
+            }
         }
     }
 

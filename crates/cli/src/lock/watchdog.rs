@@ -113,7 +113,7 @@ async fn watch(args: &WatchdogArgs) -> io::Result<()> {
     let mut lines = BufReader::new(reader).lines();
 
     let Some(first) = lines.next_line().await? else { return Ok(()) };
-    let ToWatchdog::Bound(deadline) = parse(&first)? else {
+    let ToWatchdog::Deadline(deadline) = parse(&first)? else {
         return Err(io::Error::other(format!(
             "the first message must be the deadline of the lease, not {first}"
         )));
@@ -179,7 +179,7 @@ enum State {
 impl Watchdog {
     async fn on_message(&mut self, message: ToWatchdog) {
         match message {
-            ToWatchdog::Bound(deadline) => {
+            ToWatchdog::Deadline(deadline) => {
                 self.schedule.extend(Moment::from(deadline), &MachineClock.read());
             }
             ToWatchdog::Go => self.start_command().await,

@@ -132,6 +132,6 @@ mod tests {
         }
         clock.0.lock().boot += HOUR;
         let noticed = tokio::time::timeout(Duration::from_secs(30), waiting).await;
-        assert_eq!(noticed, Ok(LostReason::BoundPassed));
+        assert_eq!(noticed, Ok(LostReason::ValidityExpired));
     }
 }

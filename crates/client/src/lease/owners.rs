@@ -122,7 +122,7 @@ impl Owners {
                 }
             }
             ClaimEvent::Failed(error) => owner.fail(error),
-            ClaimEvent::Proven(validity) => return owner.update_validity(validity),
+            ClaimEvent::ValidityChanged(validity) => return owner.update_validity(validity),
             ClaimEvent::Lost(reason) => {
                 if let Role::Holding(view) = &owner.role {
                     view.mark_lost(reason);
@@ -209,7 +209,10 @@ mod tests {
     fn a_renewal_response_does_not_abandon_a_claim_with_a_pending_release() {
         let (clock, mut owners, guard) = granted();
         guard.view.mark_lost(LostReason::Released);
-        assert!(owners.report(KEY, ClaimEvent::Proven(Validity::proven(clock.read(), TTL, TTL))));
+        assert!(
+            owners
+                .report(KEY, ClaimEvent::ValidityChanged(Validity::proven(clock.read(), TTL, TTL)))
+        );
         assert_eq!(guard.check(), Err(LostReason::Released));
     }
 
@@ -218,8 +221,10 @@ mod tests {
         let (clock, mut owners, guard) = granted();
         let later = Reading { monotonic: TTL, raw: TTL, boot: TTL };
         *clock.0.lock() = later;
-        assert_eq!(guard.check(), Err(LostReason::BoundPassed));
-        assert!(!owners.report(KEY, ClaimEvent::Proven(Validity::proven(later, TTL, TTL))));
-        assert_eq!(guard.check(), Err(LostReason::BoundPassed));
+        assert_eq!(guard.check(), Err(LostReason::ValidityExpired));
+        assert!(
+            !owners.report(KEY, ClaimEvent::ValidityChanged(Validity::proven(later, TTL, TTL)))
+        );
+        assert_eq!(guard.check(), Err(LostReason::ValidityExpired));
     }
 }

@@ -58,7 +58,7 @@ impl Moment {
 /// The moment until which a claim is valid. `sent` is the clock reading from just before the
 /// request was sent, and `valid_for` comes from its response. Includes a margin of 0.2 % for clock
 /// rates and 2 ms for rounding.
-pub fn proven_until(sent: Reading, valid_for: Duration) -> Moment {
+pub fn valid_until_from_response(sent: Reading, valid_for: Duration) -> Moment {
     let scaled =
         valid_for.as_nanos() * (RATE_DENOMINATOR - RATE_ERROR) / (RATE_DENOMINATOR + RATE_ERROR);
     let nanoseconds = u64::try_from(scaled).unwrap_or(u64::MAX);
@@ -136,7 +136,7 @@ impl Validity {
     /// Computes the validity from a response. `sent` is the clock reading from just before the
     /// request was sent.
     pub fn proven(sent: Reading, valid_for: Duration, ttl: Duration) -> Self {
-        let bound = proven_until(sent, valid_for);
+        let bound = valid_until_from_response(sent, valid_for);
         // Renew when two thirds of the ttl are left. After a successful renewal, that is a third of
         // the ttl from now. It is sooner if the response contains an older deadline, which an
         // earlier request has set.
@@ -204,7 +204,7 @@ impl Validity {
     pub fn state(&self, now: &Reading) -> LeaseState {
         let remaining = self.bound.remaining(now);
         if remaining.is_zero() {
-            LeaseState::Lost { reason: LostReason::BoundPassed }
+            LeaseState::Lost { reason: LostReason::ValidityExpired }
         } else if self.doubted || self.overdue_at.has_come(now) {
             LeaseState::Uncertain { remaining }
         } else {

@@ -156,7 +156,7 @@ mod tests {
     fn a_lease_stays_lost_once_it_was_seen_as_expired() {
         let (clock, view) = shared_view();
         clock.advance(TTL);
-        assert_eq!(view.state(), LeaseState::Lost { reason: LostReason::BoundPassed });
+        assert_eq!(view.state(), LeaseState::Lost { reason: LostReason::ValidityExpired });
         assert!(!view.update_validity(Validity::proven(clock.read(), TTL, TTL)));
         assert!(!view.state().may_act());
     }

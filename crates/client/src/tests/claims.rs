@@ -237,7 +237,10 @@ fn a_duplicate_response_is_ignored() {
     let mut harness = Harness::holding();
     let (attempt, command) = harness.next_message().1;
     let answer = renewed(&command, held(5), TTL);
-    assert!(matches!(harness.answer(attempt, answer.clone())[..], [ClaimEvent::Proven(_)]));
+    assert!(matches!(
+        harness.answer(attempt, answer.clone())[..],
+        [ClaimEvent::ValidityChanged(_)]
+    ));
     assert_eq!(harness.answer(attempt, answer), []);
 }
 
@@ -393,14 +396,14 @@ fn without_responses_a_lease_becomes_uncertain_then_lost_and_is_released() {
             break;
         }
     }
-    let [(doubted_at, ClaimEvent::Proven(validity)), (lost_at, ClaimEvent::Lost(reason))] =
+    let [(doubted_at, ClaimEvent::ValidityChanged(validity)), (lost_at, ClaimEvent::Lost(reason))] =
         &seen[..]
     else {
         panic!("{seen:?}")
     };
     assert!(validity.is_uncertain());
     assert!(*doubted_at <= sent_at + 1_000, "after the attempt's timeout: {doubted_at}");
-    assert_eq!(*reason, LostReason::BoundPassed);
+    assert_eq!(*reason, LostReason::ValidityExpired);
     assert!(validity.bound().has_come(&at(*lost_at)), "not before the bound");
     assert!(!validity.bound().has_come(&at(*lost_at - 1)), "and not after");
 }
@@ -421,7 +424,7 @@ fn a_response_after_expiry_does_not_revive_a_lease() {
     // socket.
     harness.now = at(TTL + 1_000);
     let changes = harness.answer(attempt, renewed(&command, held(5), TTL));
-    assert_eq!(changes, [ClaimEvent::Lost(LostReason::BoundPassed)]);
+    assert_eq!(changes, [ClaimEvent::Lost(LostReason::ValidityExpired)]);
     assert!(matches!(harness.single_message_at(TTL + 1_000).1, Command::Release { .. }));
 }
 
@@ -728,7 +731,9 @@ fn pending_requests_are_resent_immediately_after_a_reconnect() {
     let (sent_at, (lost, command)) = harness.next_message();
     harness.claims.on_stream_lost(harness.now);
     let changes = harness.changes();
-    assert!(matches!(changes[..], [ClaimEvent::Proven(validity)] if validity.is_uncertain()));
+    assert!(
+        matches!(changes[..], [ClaimEvent::ValidityChanged(validity)] if validity.is_uncertain())
+    );
     harness.claims.on_stream_opened(Duration::from_secs(60), harness.now);
     let (again, repeated) = harness.single_message_at(sent_at + 10);
     assert_eq!(repeated, command);

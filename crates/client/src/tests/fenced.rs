@@ -270,7 +270,7 @@ async fn writes_are_not_sent_after_the_lease_is_lost() {
     let Fixture { store, client, guard, clock, .. } = fixture().await;
     let fenced = client.fenced(&guard);
     clock.suspend(TTL);
-    let lost = Error::Lost(LostReason::BoundPassed);
+    let lost = Error::Lost(LostReason::ValidityExpired);
     assert_eq!(within(fenced.put("k", "a")).await, Err(lost.clone()));
     assert_eq!(within(fenced.get("k")).await, Err(lost.clone()));
     assert_eq!(within(fenced.list("")).await, Err(lost));
@@ -287,7 +287,7 @@ async fn once_does_not_start_its_work_with_a_stale_token_or_a_lease_lost_during_
     store.raise_mark(0);
     // `join` polls in order, so the read starts before the suspend.
     let (result, ()) = join(once(), async { clock.suspend(TTL) }).await;
-    assert_eq!(result, Err(Error::Lost(LostReason::BoundPassed)));
+    assert_eq!(result, Err(Error::Lost(LostReason::ValidityExpired)));
 }
 
 #[tokio::test]
@@ -316,7 +316,7 @@ async fn a_write_that_was_not_applied_reports_the_lost_lease() {
     let writer = tokio::spawn(async move { within(fenced.put("k", "a")).await });
     until("an attempt", || (!store.log().is_empty()).then_some(())).await;
     clock.suspend(TTL);
-    assert_eq!(within(writer).await.unwrap(), Err(Error::Lost(LostReason::BoundPassed)));
+    assert_eq!(within(writer).await.unwrap(), Err(Error::Lost(LostReason::ValidityExpired)));
 }
 
 #[tokio::test]

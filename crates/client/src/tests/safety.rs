@@ -277,7 +277,7 @@ impl Simulation {
                     machine.may_work = true;
                     self.grants += 1;
                 }
-                ClaimEvent::Proven(validity) => {
+                ClaimEvent::ValidityChanged(validity) => {
                     if let Some((_, known)) = &mut machine.trusted_lease {
                         *known = validity;
                     }

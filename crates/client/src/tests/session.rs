@@ -125,7 +125,7 @@ async fn release_sets_work_stopped_only_for_a_valid_or_unused_lease() {
                 "lost" => {
                     let lost = one().await;
                     clock.advance(TTL);
-                    assert_eq!(lost.release().await, Err(Error::Lost(LostReason::BoundPassed)));
+                    assert_eq!(lost.release().await, Err(Error::Lost(LostReason::ValidityExpired)));
                 }
                 "unused" => {
                     let taken = format!("{name}, taken");
@@ -383,8 +383,8 @@ async fn an_outage_makes_a_lease_uncertain_then_lost_and_it_is_released_afterwar
         some_if(!state.may_act())
     })
     .await;
-    assert_eq!(within(guard.lost()).await, LostReason::BoundPassed);
-    assert_eq!(guard.check(), Err(LostReason::BoundPassed));
+    assert_eq!(within(guard.lost()).await, LostReason::ValidityExpired);
+    assert_eq!(guard.check(), Err(LostReason::ValidityExpired));
     let seen = within(lost).await.unwrap();
     assert!(
         matches!(
@@ -400,7 +400,7 @@ async fn an_outage_makes_a_lease_uncertain_then_lost_and_it_is_released_afterwar
         some_if(matches!(cluster.ends().last(), Some(Command::Release { .. })))
     })
     .await;
-    assert_eq!(guard.check(), Err(LostReason::BoundPassed), "once lost, always lost");
+    assert_eq!(guard.check(), Err(LostReason::ValidityExpired), "once lost, always lost");
 }
 
 #[tokio::test]
@@ -410,7 +410,7 @@ async fn the_next_lease_check_detects_a_suspend_without_a_timer() {
     let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
     assert!(guard.check().is_ok());
     clock.suspend(TTL);
-    assert_eq!(guard.check(), Err(LostReason::BoundPassed));
+    assert_eq!(guard.check(), Err(LostReason::ValidityExpired));
 }
 
 #[tokio::test]
@@ -426,7 +426,7 @@ async fn the_lost_future_resolves_when_the_lease_expires() {
         () = tokio::task::yield_now() => {}
     }
     clock.suspend(TTL);
-    assert_eq!(within(waiting).await, LostReason::BoundPassed);
+    assert_eq!(within(waiting).await, LostReason::ValidityExpired);
 }
 
 #[tokio::test]
@@ -525,7 +525,7 @@ async fn a_late_response_on_an_old_stream_counts_validity_from_its_request() {
     // The slow node responds only to the first renewal.
     cluster.inject_fault(slow, |faults| (faults.slow, faults.mute) = (false, true));
     until("the validity is extended", || some_if(guard.bound() != bound)).await;
-    assert_eq!(guard.bound(), crate::internal::proven_until(sent, TTL));
+    assert_eq!(guard.bound(), crate::internal::valid_until_from_response(sent, TTL));
 }
 
 #[tokio::test]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::internal::{Validity, proven_until};
+use crate::internal::{Validity, valid_until_from_response};
 use crate::{LeaseState, LostReason, Moment};
 use leasehold_clock::Reading;
 use leasehold_types::GrantProof;
@@ -19,7 +19,7 @@ fn at(ms: u64) -> Reading {
 
 #[test]
 fn validity_counts_from_before_the_attempt_was_sent() {
-    let bound = proven_until(at(1_000), ms(10_000));
+    let bound = valid_until_from_response(at(1_000), ms(10_000));
     assert_eq!(bound.remaining(&at(1_000)), Duration::from_nanos(9_978_019_980));
     assert_eq!(bound.remaining(&at(4_000)), Duration::from_nanos(6_978_019_980));
     assert!(bound.has_come(&at(11_000)));
@@ -28,14 +28,14 @@ fn validity_counts_from_before_the_attempt_was_sent() {
 #[test]
 fn a_validity_within_the_rounding_margin_is_already_expired() {
     for valid_for in [0, 1, 2] {
-        assert!(proven_until(at(0), ms(valid_for)).has_come(&at(0)), "{valid_for} ms");
+        assert!(valid_until_from_response(at(0), ms(valid_for)).has_come(&at(0)), "{valid_for} ms");
     }
-    assert!(!proven_until(at(0), ms(3)).has_come(&at(0)));
+    assert!(!valid_until_from_response(at(0), ms(3)).has_come(&at(0)));
 }
 
 #[test]
 fn the_maximum_validity_in_a_response_does_not_overflow() {
-    let bound = proven_until(at(0), Duration::MAX);
+    let bound = valid_until_from_response(at(0), Duration::MAX);
     assert!(bound.remaining(&at(0)) > ms(u64::from(u32::MAX)));
 }
 
@@ -78,7 +78,7 @@ fn a_lease_is_held_then_uncertain_then_lost_as_time_passes() {
     assert!(matches!(state(&validity, 0), LeaseState::Held { .. }));
     assert!(matches!(state(&validity, 4_400), LeaseState::Held { .. }));
     assert!(matches!(state(&validity, 4_500), LeaseState::Uncertain { .. }), "overdue");
-    let lost = LeaseState::Lost { reason: LostReason::BoundPassed };
+    let lost = LeaseState::Lost { reason: LostReason::ValidityExpired };
     assert_eq!(state(&validity, 9_000), lost);
     validity.mark_uncertain();
     assert!(matches!(state(&validity, 0), LeaseState::Uncertain { .. }), "unanswered");
@@ -106,7 +106,7 @@ fn a_response_with_the_same_deadline_changes_nothing() {
 
 #[test]
 fn time_in_suspend_reduces_the_remaining_validity() {
-    let bound = proven_until(at(0), ms(30_000));
+    let bound = valid_until_from_response(at(0), ms(30_000));
     let woken = Reading { monotonic: ms(10), raw: ms(10), boot: ms(60_010) };
     assert!(bound.has_come(&woken));
 }
@@ -139,7 +139,7 @@ fn lease_time(real_ns: u64, rate_ppm: i64) -> u64 {
 /// How long after `sent_ns` the client trusts its lease, found by binary search.
 fn trusted_for_ns(sent_ns: u64, valid_for_ms: u64, holder_ppm: i64) -> u64 {
     let clock = |ns| holder_clock(ns, holder_ppm, holder_ppm, 0);
-    let bound = proven_until(clock(sent_ns), ms(valid_for_ms));
+    let bound = valid_until_from_response(clock(sent_ns), ms(valid_for_ms));
     let (mut trusted, mut over) = (0, 2_000_000 * valid_for_ms + 2);
     while over - trusted > 1 {
         let middle = trusted + (over - trusted) / 2;
@@ -201,7 +201,7 @@ proptest! {
                 boot: sent.boot + now.boot,
             }
         };
-        let trusts = !proven_until(sent, ms(valid_for_ms)).has_come(&looked);
+        let trusts = !valid_until_from_response(sent, ms(valid_for_ms)).has_come(&looked);
         let live = lease_time(looked_ns, leader_ppm) < deadline;
         prop_assert!(!trusts || live);
     }
@@ -210,7 +210,7 @@ proptest! {
     #[test]
     fn the_safety_margin_is_small(valid_for_ms in 10_u64..1_000_000) {
         let almost = valid_for_ms - valid_for_ms / 500 - 3;
-        prop_assert!(!proven_until(at(0), ms(valid_for_ms)).has_come(&at(almost)));
+        prop_assert!(!valid_until_from_response(at(0), ms(valid_for_ms)).has_come(&at(almost)));
     }
 
     #[test]

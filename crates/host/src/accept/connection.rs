@@ -28,7 +28,7 @@ const BURST_READ_BYTES: usize = 32;
 const HTTP1_READ_BYTES: usize = 16 << 10;
 /// The scheduling weight of a protected connection. It multiplies the read size, and divides the
 /// cost of each byte and the number of rounds to wait.
-const PROTECTED_FACTOR: usize = 8;
+const PROTECTED_CPU_WEIGHT: usize = 8;
 
 /// The byte stream of an accepted connection, which may still be in its TLS handshake.
 ///
@@ -119,7 +119,7 @@ impl Input {
             let free = (self.last_turn - since).as_secs() as usize * FREE_WORK;
             let unpaid = self.work.saturating_sub(free);
             self.work = unpaid % ROUND_WORK;
-            slot.end_turn(unpaid / ROUND_WORK * PROTECTED_FACTOR / factor);
+            slot.end_turn(unpaid / ROUND_WORK * PROTECTED_CPU_WEIGHT / factor);
         } else if self.without_pause >= FREE_WORK && slot.work().is_bursting() {
             self.without_pause = 0;
             slot.end_turn(1);
@@ -240,7 +240,7 @@ impl AsyncRead for Connection {
             return Poll::Pending;
         }
         let Self { socket, input, slot, .. } = &mut *self;
-        let factor = if slot.is_protected() { PROTECTED_FACTOR } else { 1 };
+        let factor = if slot.is_protected() { PROTECTED_CPU_WEIGHT } else { 1 };
         let ahead = if slot.work().is_bursting() { BURST_READ_BYTES } else { factor * READ_BYTES };
         let room = input.frames.as_ref().map_or(HTTP1_READ_BYTES, |frames| frames.missing + ahead);
         let room = buffer.remaining().min(room);

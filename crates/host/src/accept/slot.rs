@@ -48,7 +48,7 @@ const SMALL_CONNECTION_BYTES: usize = 24 << 10;
 const SMALL_CALLER_BYTES: usize = PORT_BYTES.value / 32;
 /// A protected connection is evicted before an unprotected one only if it uses this many times more
 /// memory.
-const PROTECTED_WEIGHT: usize = 16;
+const PROTECTED_MEMORY_WEIGHT: usize = 16;
 /// The memory that HTTP/2 retains per call, up to the connection's peak number of concurrent calls.
 const CALL_ENTRY_BYTES: usize = 512;
 
@@ -283,7 +283,7 @@ impl ConnectionSlot {
             bytes > SMALL_CONNECTION_BYTES,
             self.caller.bytes() > SMALL_CALLER_BYTES,
             !is_protected && now - self.since >= FIRST_CALL_GRACE,
-            if is_protected { bytes / PROTECTED_WEIGHT } else { bytes },
+            if is_protected { bytes / PROTECTED_MEMORY_WEIGHT } else { bytes },
             std::cmp::Reverse(self.source.connection),
         )
     }

@@ -33,7 +33,7 @@ pub struct Timing {
     /// it.
     pub keepalive: Duration,
     /// Timeout of a vote, a probe or a heartbeat. A retry can start before it expires.
-    pub answer_max: Duration,
+    pub rpc_timeout: Duration,
     /// Initial timeout for sending a snapshot to a peer and installing it there.
     pub snapshot_whole: Duration,
     /// How long a leader keeps serving without responses from a majority. Four times
@@ -69,7 +69,7 @@ impl Timing {
             probe: election_max * 3 / 2,
             connect: (election_max * 4).max(Duration::from_secs(5)),
             keepalive: (election_max * 2).max(Duration::from_secs(2)),
-            answer_max: (election_max * 8).max(Duration::from_secs(10)),
+            rpc_timeout: (election_max * 8).max(Duration::from_secs(10)),
             snapshot_whole: (election_max * 100).max(Duration::from_secs(60)),
             quorum_timeout: election_max * 4,
             leaderless_timeout: election_max * 3,
@@ -89,7 +89,7 @@ impl Timing {
 
     /// How long an unresponsive leader or majority still counts as alive, given the majority's
     /// latency.
-    pub(crate) fn trust(&self, latency: Duration) -> Duration {
+    pub(crate) fn suspicion_timeout(&self, latency: Duration) -> Duration {
         self.election_max + latency * 2
     }
 

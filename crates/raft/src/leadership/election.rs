@@ -147,7 +147,7 @@ impl<RT: AsyncRuntime> Elections<RT> {
         let metrics = self.replica.metrics();
         latencies.tick(metrics.membership_config.membership());
         let latency = latencies.majority();
-        leader_view.detector.tick(timing.trust(latency));
+        leader_view.detector.tick(timing.suspicion_timeout(latency));
         let answers = |id| latencies.answers(id);
         let is_heard = is_majority(metrics.membership_config.membership(), answers);
         quorum.tick(&metrics, latency, is_heard);
@@ -211,7 +211,7 @@ impl<RT: AsyncRuntime> Elections<RT> {
         let others = members.voter_ids().filter(|id| *id != now.id);
         let calls = others.filter_map(|id| members.get_node(&id)).map(|logged| async move {
             let voter = self.replica.member(logged);
-            let (call, within) = (rpc::PreVote(request), self.replica.timing.answer_max);
+            let (call, within) = (rpc::PreVote(request), self.replica.timing.rpc_timeout);
             let reply = self.replica.peers.call(&voter, Lane::Urgent, call, within).await;
             reply.is_ok_and(|reply| reply.granted).then(|| voter.node_id())
         });

@@ -40,7 +40,7 @@ pub(crate) async fn run<RT: AsyncRuntime>(replica: Arc<Replica<RT>>, sealer: Arc
         let peers = replica.others();
         replica.latencies.track(&peers);
         if RT::Instant::now() >= next_warm_up && !peers.is_empty() {
-            next_warm_up = next_round + replica.timing.answer_max;
+            next_warm_up = next_round + replica.timing.rpc_timeout;
             probes.extend(peers.iter().map(|peer| warm_up(&replica, peer.clone()).boxed()));
         }
         probes.extend(peers.into_iter().map(|peer| probe(&replica, peer).boxed()));

@@ -18,7 +18,7 @@ use crate::library::wire::{self, BadMessage};
 use crate::log::store::Sealer;
 use crate::membership::Members;
 use crate::peer::auth::PeerAuth;
-use crate::peer::rollback::{RollbackDetector, peer_info::parse_start};
+use crate::peer::rollback::{RollbackDetector, peer_info::parse_incarnation};
 use crate::peer::transport::{
     Messages, PeerFault, PeerHandler, PeerReply, PeerRequest, Replies, ReplyFuture,
 };
@@ -215,7 +215,10 @@ fn may_remember_caller<RT: AsyncRuntime>(
             return Ok(false);
         }
         PeerRequest::Append(request) => {
-            request.known.iter().try_for_each(|peer_info| parse_start(peer_info).map(drop))?;
+            request
+                .known
+                .iter()
+                .try_for_each(|peer_info| parse_incarnation(peer_info).map(drop))?;
             read_append::<RT>(auth, request.clone())?;
         }
         PeerRequest::Vote(request) => _ = wire::vote_request_from_wire::<RT>(*request)?,

@@ -294,7 +294,7 @@ const LIBRARY_LEADER_LEASE_MS: u64 = 10 * 365 * 24 * 3600 * 1000;
 fn library_config(config: &NodeConfig) -> Result<Config, openraft::ConfigError> {
     let NodeConfig { timing, snapshots, .. } = config;
     let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-    let Timing { heartbeat, election_max, answer_max, .. } = timing;
+    let Timing { heartbeat, election_max, rpc_timeout, .. } = timing;
     let SnapshotPolicy { entries, keep, .. } = snapshots;
     let library = Config {
         cluster_name: config.cluster_name.to_string(),
@@ -302,7 +302,7 @@ fn library_config(config: &NodeConfig) -> Result<Config, openraft::ConfigError> 
         enable_elect: false,
         // Openraft's election timer is disabled, so this value is only the timeout for votes and
         // leadership transfers.
-        election_timeout_min: ms(*answer_max),
+        election_timeout_min: ms(*rpc_timeout),
         election_timeout_max: LIBRARY_LEADER_LEASE_MS,
         install_snapshot_timeout: ms(timing.snapshot_whole),
         // `Compactor` triggers the snapshots.

@@ -60,11 +60,11 @@ impl<RT: AsyncRuntime> LeaderDetector<RT> {
         *self.silence.lock() = None;
     }
 
-    /// Suspects the leader once the time since the last contact reaches the timeout `trust`.
-    pub(crate) fn tick(&self, trust: Duration) {
+    /// Suspects the leader once the time since the last contact reaches `timeout`.
+    pub(crate) fn tick(&self, timeout: Duration) {
         self.silence.lock().take_if(|silence| {
             silence.tick(RT::Instant::now(), self.tick);
-            silence.lasted >= trust
+            silence.lasted >= timeout
         });
     }
 }

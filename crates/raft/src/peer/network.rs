@@ -63,8 +63,8 @@ pub(crate) struct Shared<RT: AsyncRuntime> {
 impl<RT: AsyncRuntime> NetworkFactory<RT> {
     fn network(&self, node: &MemberRecord, pipelined: bool) -> Network<RT> {
         let (target, shared) = (node.member.clone(), self.0.clone());
-        let (starts_version, acknowledged) = Default::default();
-        Network { target, shared, pipelined, starts_version, acknowledged }
+        let (incarnations_version, acknowledged) = Default::default();
+        Network { target, shared, pipelined, incarnations_version, acknowledged }
     }
 }
 
@@ -79,16 +79,16 @@ impl<RT: AsyncRuntime> Shared<RT> {
         request: pb::AppendRequest,
     ) -> RpcResult<AppendResult<RT>, RT> {
         let (id, rollback) = (target.node_id(), &self.peers.auth.rollback);
-        let starts_version = received.load(Ordering::Relaxed);
-        let (starts_version, known) =
-            rollback.starts(id, starts_version).unwrap_or((starts_version, Vec::new()));
+        let incarnations_version = received.load(Ordering::Relaxed);
+        let (incarnations_version, known) =
+            rollback.starts(id, incarnations_version).unwrap_or((incarnations_version, Vec::new()));
         let others = rollback.peer_positions(id);
         let request = pb::AppendRequest { known, others, ..request };
         let within = self.timing.quorum_timeout + self.latencies.allowance();
-        let within = within.min(self.timing.answer_max);
+        let within = within.min(self.timing.rpc_timeout);
         let reply = self.peers.call(target, Lane::Urgent, rpc::Append(request), within).await;
         let reply = wire::append_reply_from_wire(reply.map_err(rpc_error)?).map_err(bad_reply)?;
-        received.store(starts_version, Ordering::Relaxed);
+        received.store(incarnations_version, Ordering::Relaxed);
         if !matches!(reply, Err(AppendError::HigherVote(_))) {
             self.gate.record_heartbeat_response(id);
         }
@@ -142,7 +142,7 @@ pub(crate) struct Network<RT: AsyncRuntime> {
     pipelined: bool,
     /// The version of the members' boot history that the peer last received. Only a newer version
     /// is sent.
-    starts_version: Arc<AtomicU64>,
+    incarnations_version: Arc<AtomicU64>,
     /// How many entries the peer has acknowledged.
     acknowledged: Arc<AtomicU64>,
 }
@@ -154,7 +154,7 @@ impl<RT: AsyncRuntime> Network<RT> {
     }
 
     async fn call<R: Rpc>(&self, lane: Lane, rpc: R) -> RpcResult<R::Reply, RT> {
-        let within = self.shared.timing.answer_max;
+        let within = self.shared.timing.rpc_timeout;
         self.shared.peers.call(&self.target(), lane, rpc, within).await.map_err(rpc_error)
     }
 
@@ -177,13 +177,13 @@ impl<RT: AsyncRuntime> Network<RT> {
         let (report, mut results) = mpsc::unbounded_channel();
         loop {
             self.pass_gate(&vote)?;
-            let (shared, target, starts_version) =
-                (self.shared.clone(), self.target(), self.starts_version.clone());
+            let (shared, target, incarnations_version) =
+                (self.shared.clone(), self.target(), self.incarnations_version.clone());
             let (request, report) = (request.clone(), report.clone());
             // Calls are never cancelled, because HTTP/2 closes a connection after many stream
             // resets.
             drop(RT::spawn(async move {
-                drop(report.send(shared.heartbeat(&target, &starts_version, request).await));
+                drop(report.send(shared.heartbeat(&target, &incarnations_version, request).await));
             }));
             if let Ok(Some(result)) =
                 RT::timeout(self.shared.timing.heartbeat, results.recv()).await

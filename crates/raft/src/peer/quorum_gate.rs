@@ -35,10 +35,10 @@ pub(crate) struct QuorumGate<RT: AsyncRuntime> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Majority {
-    /// A majority responded within [`Timing::trust`].
+    /// A majority responded within [`Timing::suspicion_timeout`].
     Answers,
-    /// No majority responded within [`Timing::trust`], but [`Timing::quorum_timeout_at`] is not
-    /// over yet.
+    /// No majority responded within [`Timing::suspicion_timeout`], but
+    /// [`Timing::quorum_timeout_at`] is not over yet.
     Silent,
     /// No majority has responded for [`Timing::quorum_timeout_at`], so clients should ask another
     /// node.
@@ -120,8 +120,8 @@ impl<RT: AsyncRuntime> QuorumGate<RT> {
             }
             let (silence, stall) =
                 (follower.silence.elapsed(now, tick), follower.stall.elapsed(now, tick));
-            follower.is_stall_logged &= stall > self.timing.answer_max;
-            if stall > silence + self.timing.answer_max
+            follower.is_stall_logged &= stall > self.timing.rpc_timeout;
+            if stall > silence + self.timing.rpc_timeout
                 && !replace(&mut follower.is_stall_logged, true)
             {
                 let peer = metrics.membership_config.get_node(id).map(|it| it.member.name.as_str());
@@ -145,7 +145,7 @@ impl<RT: AsyncRuntime> QuorumGate<RT> {
         // gate stays closed.
         leadership.is_open = silence < timeout || (is_heard && may_send(silence, timeout));
         leadership.majority = match silence {
-            silence if silence < self.timing.trust(latency) => Majority::Answers,
+            silence if silence < self.timing.suspicion_timeout(latency) => Majority::Answers,
             silence if silence < timeout => Majority::Silent,
             _ => Majority::Lost,
         };

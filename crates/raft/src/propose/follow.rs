@@ -74,7 +74,7 @@ async fn forward<RT: AsyncRuntime>(
     };
     let mut forwarded = ForwardedBatch::new(pending);
     let answered = latencies.timeout_at(deadline, async {
-        let sent = peers.call(&leader, Lane::Forward, rpc::Forward(request), timing.answer_max);
+        let sent = peers.call(&leader, Lane::Forward, rpc::Forward(request), timing.rpc_timeout);
         let mut replies = match sent.await {
             Ok(replies) => replies,
             Err(fault) if is_not_accepted(&fault) => return CallEnd::NotAccepted(fault),

@@ -270,9 +270,9 @@ fn a_read_does_not_reuse_a_read_index_that_was_requested_before_it_arrived() {
 #[test]
 fn a_forwarded_command_has_an_unknown_outcome_if_its_response_is_lost() {
     // With 1 s the call times out first, and with 10 s the proposal does.
-    for answer_max in [1, 10].map(Duration::from_secs) {
+    for rpc_timeout in [1, 10].map(Duration::from_secs) {
         SimRuntime::with_seed(1).block_on(async move {
-            let timing = Timing { answer_max, ..Timing::quick() };
+            let timing = Timing { rpc_timeout, ..Timing::quick() };
             let sim = SimCluster::start_with(1, Options { timing, ..Options::default() }).await;
             let [leader, follower, _] = sim.settle().await;
             sim.net.cut(leader, follower);

@@ -54,7 +54,7 @@ impl Call for pb::NodeInfoRequest {
             node: Some(node_to_wire(&own)),
             first_token_now: first_token_now().unwrap_or_default(),
             first_token: initial.as_ref().map_or(0, |state| state.next_token().get()),
-            grace_period_ms: initial.as_ref().map_or(0, |state| state.closed_until().0),
+            grace_period_ms: initial.as_ref().map_or(0, |state| state.grace_period_end().0),
             first_settings: initial
                 .iter()
                 .flat_map(|state| settings_as_text(state.settings()))

@@ -41,7 +41,8 @@ impl Call for pb::StatusRequest {
         Ok(pb::StatusResponse {
             sync_us: us(sync),
             round_trips_us: round_trips.collect(),
-            grace_period_ms: initial.map_or(0, |state| state.closed_until().since_ms(status.at)),
+            grace_period_ms: initial
+                .map_or(0, |state| state.grace_period_end().since_ms(status.at)),
             cluster_id: pipeline.cluster_id(),
             node_id: status.node_id.0,
             version: env!("CARGO_PKG_VERSION").to_owned(),

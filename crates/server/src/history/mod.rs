@@ -27,7 +27,7 @@ use parking_lot::{Mutex, MutexGuard};
 use calendar::Calendar;
 
 /// The capacity of each auxiliary list: leaders, gaps, late renewals and so on.
-const NOTES_MAX: usize = 1_000;
+const AUXILIARY_ITEMS_MAX: usize = 1_000;
 /// Shorter pauses and latencies cannot explain a lost lease, so they are not recorded.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const LATENCY_MIN: Duration = Duration::from_millis(250);
@@ -172,7 +172,7 @@ impl History {
         state.reached = (batch.revision, batch.at);
         state.calendar.note(batch.at, now_ms);
         for (request, silence_ms) in &batch.renewals.late {
-            if state.late.len() == NOTES_MAX {
+            if state.late.len() == AUXILIARY_ITEMS_MAX {
                 state.late.pop_first();
             }
             state.late.insert(*request, (batch.at, *silence_ms));
@@ -366,7 +366,7 @@ impl View<'_> {
 
 fn push_bounded<T>(queue: &mut VecDeque<T>, item: T) {
     queue.push_back(item);
-    queue.drain(..queue.len().saturating_sub(NOTES_MAX));
+    queue.drain(..queue.len().saturating_sub(AUXILIARY_ITEMS_MAX));
 }
 
 impl Record {

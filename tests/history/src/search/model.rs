@@ -78,7 +78,7 @@ impl State {
             }
             Op::RenewClaim { claim, valid_until_ns, answer } => match answer {
                 RenewResult::Gone => !self.is_live(claim),
-                RenewResult::Queued => self.prolong_waiter(claim, valid_until_ns),
+                RenewResult::Queued => self.is_waiting(claim, valid_until_ns),
                 RenewResult::Token(token) => self.prolong_lease(token, valid_until_ns),
             },
             Op::RenewToken { token, valid_until_ns, ok: true } => {
@@ -204,7 +204,7 @@ impl State {
     }
 
     /// Returns whether the claim is waiting. A renewal does not change how long a claim waits.
-    fn prolong_waiter(&mut self, claim: usize, _valid_until_ns: u64) -> bool {
+    fn is_waiting(&mut self, claim: usize, _valid_until_ns: u64) -> bool {
         self.waiter(claim).is_some()
     }
 

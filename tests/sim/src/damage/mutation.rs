@@ -32,7 +32,7 @@ pub enum Mutation {
     /// The other nodes forget how many times a node was started.
     PeersForgotten,
     /// The other nodes forget how far a node's log was synced.
-    ReachForgotten,
+    SyncPositionForgotten,
     /// A store accepts a stale copy of its database.
     CommitMarkerForgotten,
 }
@@ -72,13 +72,13 @@ impl Mutation {
             }
             Self::CommitMarkerForgotten => false,
             Self::PeersForgotten => replace_all(image, fixture.stale.get(&node)),
-            Self::ReachForgotten => replace_all(image, fixture.live_copies.get(&node)),
+            Self::SyncPositionForgotten => replace_all(image, fixture.live_copies.get(&node)),
         }
     }
 
     /// Erases the records on a peer's disk that would reveal the damage.
     pub(crate) fn apply_to_peer(self, image: &mut DiskImage) {
-        if !matches!(self, Self::PeersForgotten | Self::ReachForgotten) {
+        if !matches!(self, Self::PeersForgotten | Self::SyncPositionForgotten) {
             return;
         }
         let disk = image.disk(0);
@@ -87,7 +87,7 @@ impl Mutation {
         let seen: Vec<(NodeId, BootRecord)> =
             open().seen().map(|(node, start)| (node, start.clone())).collect();
         replace_atomically(&*mount, "peers", &[]).expect("a fake disk works");
-        if self == Self::ReachForgotten {
+        if self == Self::SyncPositionForgotten {
             let mut memory = open();
             for (node, start) in seen {
                 memory.admit(node, start).expect("the peer list is empty");

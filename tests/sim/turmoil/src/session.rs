@@ -120,7 +120,7 @@ fn an_isolated_client_reports_its_lease_lost_before_the_next_grant() {
         handle.signal("held");
         handle.wait_for_signal("queued").await;
         NODES.iter().for_each(|node| handle.cut("first", node));
-        assert_eq!(lease.lost().await, LostReason::BoundPassed);
+        assert_eq!(lease.lost().await, LostReason::ValidityExpired);
         assert!(!handle.is_signalled("granted"), "the second client was granted too early");
         handle.signal("lost");
     });

@@ -61,7 +61,7 @@ fn a_write_from_a_partitioned_holder_is_refused_after_the_next_holder_writes() {
         store.fenced(&lease).put("k", "first").await.expect("accepted");
         NODES.iter().for_each(|node| handle.cut("first", node));
         handle.signal("cut off");
-        assert_eq!(lease.lost().await, LostReason::BoundPassed);
+        assert_eq!(lease.lost().await, LostReason::ValidityExpired);
         let late = store.fenced(&lease).put("k", "by the library").await;
         assert!(matches!(late, Err(Error::Lost(_))), "{late:?}");
         handle.wait_for_signal("written by another").await;

@@ -100,7 +100,7 @@ pub enum ClaimEvent {
     Failed(Error),
     /// The validity of the lease has changed: it was extended, a renewal went unanswered, or a stop
     /// notice is due.
-    Proven(Validity),
+    ValidityChanged(Validity),
     /// The lease is lost.
     Lost(LostReason),
     /// The claim is over and can be removed: `true` if our Release or Cancel may have ended it,
@@ -424,7 +424,7 @@ impl Claim {
         let passed = self.validity.is_none_or(|validity| validity.bound().has_come(&step.now));
         if let (Phase::Held { token }, true) = (&self.phase, passed) {
             let token = *token;
-            step.events.push(ClaimEvent::Lost(LostReason::BoundPassed));
+            step.events.push(ClaimEvent::Lost(LostReason::ValidityExpired));
             self.release(token, AfterEnd::Forget, step);
         }
     }
@@ -443,7 +443,7 @@ impl Claim {
             return;
         }
         self.notice = Duration::ZERO;
-        step.events.push(ClaimEvent::Proven(validity));
+        step.events.push(ClaimEvent::ValidityChanged(validity));
     }
 
     fn mark_uncertain_if_overdue(&mut self, step: &mut Step<'_>) {
@@ -459,7 +459,7 @@ impl Claim {
         };
         validity.mark_uncertain();
         if matches!(self.phase, Phase::Held { .. }) {
-            step.events.push(ClaimEvent::Proven(*validity));
+            step.events.push(ClaimEvent::ValidityChanged(*validity));
         }
     }
 

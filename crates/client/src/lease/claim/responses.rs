@@ -235,7 +235,7 @@ impl Claim {
             }
         };
         if let (Phase::Held { .. }, true, Some(validity)) = (&self.phase, improved, self.validity) {
-            step.events.push(ClaimEvent::Proven(validity));
+            step.events.push(ClaimEvent::ValidityChanged(validity));
         }
     }
 

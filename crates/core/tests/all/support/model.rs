@@ -58,17 +58,17 @@ pub(crate) struct ModelClaim {
     slot: Option<u32>,
     note_sequences: Vec<u64>,
     /// The lease has ended, and this is when its lock-delay ends.
-    closed_until: Option<u64>,
+    grace_period_end: Option<u64>,
     closed_by: Option<FencingToken>,
 }
 
 impl ModelClaim {
     fn waits(&self) -> bool {
-        self.lease.is_none() && self.closed_until.is_none()
+        self.lease.is_none() && self.grace_period_end.is_none()
     }
 
     fn is_live(&self) -> bool {
-        self.closed_until.is_none()
+        self.grace_period_end.is_none()
     }
 }
 
@@ -195,7 +195,7 @@ impl Model {
 
     fn expire(&mut self, index: usize, events: &mut Vec<Event>) {
         let claim = &self.claims[index];
-        if claim.closed_until.is_some() {
+        if claim.grace_period_end.is_some() {
             let claim = self.claims.remove(index);
             self.revision += 1;
             return self.mark_freed(&claim.resource);
@@ -258,9 +258,15 @@ impl Model {
         }
         if claim.lease.is_some() && lock_delay > 0 && !work_stopped {
             let terms = ClaimOptions { note: Note::default(), ..claim.terms.clone() };
-            let closed_until = Some(self.now + lock_delay);
+            let grace_period_end = Some(self.now + lock_delay);
             let closed_by = token_of(&claim);
-            self.claims.push(ModelClaim { lease: None, closed_until, closed_by, terms, ..claim });
+            self.claims.push(ModelClaim {
+                lease: None,
+                grace_period_end,
+                closed_by,
+                terms,
+                ..claim
+            });
         }
     }
 
@@ -500,7 +506,7 @@ impl Model {
                     .claims
                     .iter()
                     .filter(|claim| claim.resource == resource)
-                    .filter_map(|claim| claim.closed_until);
+                    .filter_map(|claim| claim.grace_period_end);
                 let opens = if kind.is_slot() { ends.min() } else { ends.max() };
                 return Err(Refusal::InLockDelay {
                     resource,
@@ -554,7 +560,7 @@ impl Model {
             terms: acquire.terms.clone(),
             slot: None,
             note_sequences: Vec::new(),
-            closed_until: None,
+            grace_period_end: None,
             closed_by: None,
         });
         let index = self.claims.len() - 1;
@@ -686,7 +692,7 @@ fn details(events: &mut [Event]) -> &mut EventDetails {
 }
 
 fn due(claim: &ModelClaim) -> u64 {
-    match (claim.lease, claim.closed_until) {
+    match (claim.lease, claim.grace_period_end) {
         (_, Some(until)) => until,
         (Some(_), None) => claim.deadline,
         (None, None) => claim.deadline.min(claim.joined + claim.wait),

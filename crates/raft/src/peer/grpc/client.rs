@@ -44,7 +44,7 @@ pub fn transport(
         connector,
         connect: timing.connect,
         keepalive: timing.keepalive,
-        answer_max: timing.answer_max,
+        rpc_timeout: timing.rpc_timeout,
         message_bytes_max: limits.message_bytes_max,
     })
 }
@@ -54,7 +54,7 @@ struct GrpcTransport {
     connector: Arc<dyn Connector>,
     connect: Duration,
     keepalive: Duration,
-    answer_max: Duration,
+    rpc_timeout: Duration,
     message_bytes_max: usize,
 }
 
@@ -123,7 +123,7 @@ impl GrpcTransport {
         let (hello, mut request) =
             (pb::Hello { nonce: nonce() }, Request::new(pb::IntroduceRequest::default()));
         put(request.metadata_mut(), HELLO, &hello);
-        let answer = tokio::time::timeout(self.answer_max, open.client.introduce(request)).await;
+        let answer = tokio::time::timeout(self.rpc_timeout, open.client.introduce(request)).await;
         let greeting = match answer.map_err(not_delivered)? {
             // `Status::source` is set only for transport errors.
             Err(status) if status.source().is_some() => {

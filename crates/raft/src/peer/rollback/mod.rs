@@ -33,7 +33,7 @@ use leasehold_disk::{
 use leasehold_types::{Address, BadField, Name, NodeId};
 use parking_lot::Mutex;
 
-use self::peer_info::{is_same_start, parse_start, to_peer_info};
+use self::peer_info::{is_same_incarnation, parse_incarnation, to_peer_info};
 use super::directory::Directory;
 use super::transport::PeerFault;
 use crate::config::Member;
@@ -57,7 +57,7 @@ struct PeerStarts {
     memory: PeerMemory,
     /// A version counter for `memory`. It starts at 1, and grows each time this node learns of a
     /// new incarnation of a peer.
-    starts_version: u64,
+    incarnations_version: u64,
 }
 
 impl PeerStarts {
@@ -77,7 +77,7 @@ impl RollbackDetector {
         save_every: u64,
     ) -> Self {
         directory.record_advertised(own.node_id(), own.clone(), DataVersion::NEWEST);
-        let known = Mutex::new(PeerStarts { memory, starts_version: 1 });
+        let known = Mutex::new(PeerStarts { memory, incarnations_version: 1 });
         Self { own, known, accepted: Mutex::default(), directory, failure, save_every }
     }
 
@@ -91,7 +91,7 @@ impl RollbackDetector {
         self.accepted
             .lock()
             .get(&NodeId(peer_info.node_id))
-            .is_some_and(|(old, _)| is_same_start(old, peer_info))
+            .is_some_and(|(old, _)| is_same_incarnation(old, peer_info))
     }
 
     /// Like [`Self::verify`], but does not store the peer's identity.
@@ -100,7 +100,7 @@ impl RollbackDetector {
             return Ok(());
         }
         let (own, peer, start) =
-            (self.own.node_id(), NodeId(peer_info.node_id), parse_start(peer_info)?);
+            (self.own.node_id(), NodeId(peer_info.node_id), parse_incarnation(peer_info)?);
         let is_old = self.known.lock().others(own).any(|(id, seen, reached)| {
             id == peer && *seen != start && check_start(id, seen, reached, &start).is_err()
         });
@@ -117,12 +117,12 @@ impl RollbackDetector {
             return Err(PeerFault::Rejected { why: why.to_owned() });
         }
         if let Some((old, reached)) = self.accepted.lock().get(&node_id)
-            && is_same_start(old, peer_info)
+            && is_same_incarnation(old, peer_info)
         {
             reached.raise(peer_info.reached);
             return Ok(());
         }
-        let (mut known, start) = (self.known.lock(), parse_start(peer_info)?);
+        let (mut known, start) = (self.known.lock(), parse_incarnation(peer_info)?);
         let member = self
             .advertised_member(peer_info)
             .map_err(|bad| PeerFault::Malformed { why: bad.to_string() })?;
@@ -135,7 +135,7 @@ impl RollbackDetector {
             }
             PeerFault::Rejected { why }
         })?;
-        known.starts_version += u64::from(admitted == Admission::Remembered);
+        known.incarnations_version += u64::from(admitted == Admission::Remembered);
         if let Some(reached) = known.memory.reached(node_id).cloned() {
             reached.raise(peer_info.reached);
             self.accepted.lock().insert(node_id, (peer_info.clone(), reached));
@@ -191,9 +191,9 @@ impl RollbackDetector {
     /// version of this list. `None` if that peer has this version already (`sent`), or if the list
     /// is locked.
     pub(crate) fn starts(&self, to: NodeId, sent: u64) -> Option<(u64, Vec<pb::PeerInfo>)> {
-        let known = self.known.try_lock().filter(|known| known.starts_version != sent)?;
+        let known = self.known.try_lock().filter(|known| known.incarnations_version != sent)?;
         let starts = known.others(to).map(|(id, start, reached)| to_peer_info(id, start, reached));
-        Some((known.starts_version, starts.collect()))
+        Some((known.incarnations_version, starts.collect()))
     }
 
     /// The synced log positions of the other members, for a heartbeat to the peer `to`.
@@ -238,11 +238,11 @@ impl RollbackDetector {
         for peer_info in
             reported.iter().filter(|peer_info| peer_info.node_id != self.own.node_id().0)
         {
-            let start = parse_start(peer_info)?;
+            let start = parse_incarnation(peer_info)?;
             let mut known = self.known.lock();
             let heard = known.memory.record_reported_start(NodeId(peer_info.node_id), start);
             if heard.map_err(|fault| self.fail(&fault))? {
-                known.starts_version += 1;
+                known.incarnations_version += 1;
                 self.accepted.lock().remove(&NodeId(peer_info.node_id));
                 self.directory.record_restart(NodeId(peer_info.node_id));
             }

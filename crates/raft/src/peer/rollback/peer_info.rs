@@ -9,7 +9,7 @@ use crate::peer::transport::PeerFault;
 
 /// Whether both messages come from the same incarnation of a node, at the same addresses. They may
 /// differ in the synced log position.
-pub(crate) fn is_same_start(one: &pb::PeerInfo, other: &pb::PeerInfo) -> bool {
+pub(crate) fn is_same_incarnation(one: &pb::PeerInfo, other: &pb::PeerInfo) -> bool {
     let pb::PeerInfo {
         node_id,
         name,
@@ -41,7 +41,7 @@ pub(crate) fn to_peer_info(node_id: NodeId, start: &BootRecord, reached: u64) ->
     }
 }
 
-pub(crate) fn parse_start(peer_info: &pb::PeerInfo) -> Result<BootRecord, PeerFault> {
+pub(crate) fn parse_incarnation(peer_info: &pb::PeerInfo) -> Result<BootRecord, PeerFault> {
     let (incarnation, past) = (peer_info.incarnation, &peer_info.past);
     let boot_id = peer_info.boot_id[..].try_into().map(BootId).map_err(|_| {
         malformed("peer_info.boot_id", &format!("{} bytes, not 16", peer_info.boot_id.len()))

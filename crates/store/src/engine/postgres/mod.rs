@@ -50,7 +50,7 @@ use transaction::{
 /// connection.
 const READS_MAX: usize = 8;
 /// How many times a failed read is retried, because a concurrent transaction may be the cause.
-const ERRORS_MAX: u32 = 5;
+const READ_RETRIES_MAX: u32 = 5;
 /// How many times `adopt` polls for older transactions to end: about five seconds in total.
 const ADOPT_TRIES: u32 = 250;
 /// How long table sizes are cached, because computing them scans every row.
@@ -260,7 +260,7 @@ impl Postgres {
                     }
                     _ => {}
                 },
-                Err(TransactionError::RolledBack(_)) if errors < ERRORS_MAX => errors += 1,
+                Err(TransactionError::RolledBack(_)) if errors < READ_RETRIES_MAX => errors += 1,
                 Err(lost) => return Err(Fault::from(lost).into()),
             }
             tokio::time::sleep(BACKOFF).await;
