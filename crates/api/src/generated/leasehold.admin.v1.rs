@@ -4,7 +4,7 @@ pub struct ForceReleaseRequest {
     /// The resource that the lease protects.
     #[prost(string, tag = "1")]
     pub resource: ::prost::alloc::string::String,
-    /// The token of the lease, as Get shows it. So a newer lease is never ended by mistake.
+    /// The token of the lease, as Get shows it. It is required so that a newer lease is never ended by mistake.
     #[prost(uint64, tag = "2")]
     pub token: u64,
     /// Why the lease is ended. Written to the node's log. 1 to 256 bytes.
@@ -54,8 +54,8 @@ pub struct NodeInfoResponse {
     /// The node's entry, to pass to Init, ChangeMembers or Readdress.
     #[prost(message, optional, tag = "4")]
     pub node: ::core::option::Option<Node>,
-    /// The first token of a cluster that this node initialises now: the unix time in seconds times 2^20, plus the microseconds.
-    /// 0 if the node's clock is wrong.
+    /// The first token that a cluster would get if this node initialised it now: the unix time in seconds times 2^20, plus
+    /// the microseconds. 0 if the node's clock is wrong.
     #[prost(uint64, tag = "5")]
     pub first_token_now: u64,
     /// The first token that the node's cluster could issue. 0 if the node belongs to none.
@@ -76,8 +76,8 @@ pub struct InitRequest {
     /// The initial members, as NodeInfo returns them.
     #[prost(message, repeated, tag = "1")]
     pub members: ::prost::alloc::vec::Vec<Node>,
-    /// The first token of the cluster. It must be larger than every token that an earlier cluster of the same clients and
-    /// stores has issued. 0 means `first_token_now` of this node.
+    /// The first token of the cluster. If this cluster replaces an earlier one, it must be larger than every token of that
+    /// cluster. 0 means `first_token_now` of this node.
     #[prost(uint64, tag = "2")]
     pub first_token: u64,
     /// The grace period: for this long the cluster grants nothing, because clients may still hold leases of an earlier cluster.
@@ -116,7 +116,8 @@ pub struct ChangeMembersResponse {
     /// With `done`: the committed members.
     #[prost(message, repeated, tag = "3")]
     pub members: ::prost::alloc::vec::Vec<ListedNode>,
-    /// With `done`: the last 32 nodes whose removal was started. A node that is not among `members` has been removed.
+    /// With `done`: the last 32 nodes whose removal was started. The removal is complete if the node is not among
+    /// `members`.
     #[prost(message, repeated, tag = "4")]
     pub leavers: ::prost::alloc::vec::Vec<ListedNode>,
 }
@@ -153,7 +154,7 @@ pub struct ReaddressRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReaddressResponse {
-    /// Whether the log of this node had these addresses already.
+    /// Whether the member list in this node's log already contains these addresses, so that the change is complete.
     #[prost(bool, tag = "1")]
     pub done: bool,
 }
@@ -205,7 +206,8 @@ pub struct BackupRequest {
     #[prost(bool, tag = "1")]
     pub local: bool,
 }
-/// A cluster backup. Leases cannot be restored from it, because their resources may have changed hands since.
+/// A cluster backup. Leases cannot be restored from it, because their resources may have been granted to other clients
+/// since the backup.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BackupResponse {
     #[prost(string, tag = "1")]
@@ -444,7 +446,8 @@ pub mod admin_service_client {
                 .insert(GrpcMethod::new("leasehold.admin.v1.AdminService", "Readdress"));
             self.inner.unary(req, path, codec).await
         }
-        /// Makes this node test its link to another member. So a client can also tell a dead member from one that it cannot reach.
+        /// Makes this node test its link to another member. A client can use this to distinguish a dead member from one that
+        /// only the client cannot reach.
         pub async fn ping(
             &mut self,
             request: impl tonic::IntoRequest<super::PingRequest>,
@@ -541,7 +544,8 @@ pub mod admin_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Ends the lease of another client, which may still be working: only stores that check tokens are protected from it.
+        /// Ends the lease of another client. That client may still be working, and only storage that checks tokens refuses its
+        /// writes.
         ///
         /// Errors: NOT_HOLDER, WRONG_RESOURCE.
         pub async fn force_release(
@@ -619,7 +623,8 @@ pub mod admin_service_server {
             tonic::Response<super::ReaddressResponse>,
             tonic::Status,
         >;
-        /// Makes this node test its link to another member. So a client can also tell a dead member from one that it cannot reach.
+        /// Makes this node test its link to another member. A client can use this to distinguish a dead member from one that
+        /// only the client cannot reach.
         async fn ping(
             &self,
             request: tonic::Request<super::PingRequest>,
@@ -646,7 +651,8 @@ pub mod admin_service_server {
             tonic::Response<super::TransferLeaderResponse>,
             tonic::Status,
         >;
-        /// Ends the lease of another client, which may still be working: only stores that check tokens are protected from it.
+        /// Ends the lease of another client. That client may still be working, and only storage that checks tokens refuses its
+        /// writes.
         ///
         /// Errors: NOT_HOLDER, WRONG_RESOURCE.
         async fn force_release(
@@ -1229,7 +1235,7 @@ pub struct DiagnoseResponse {
     /// A hash of the access file. Empty if the server checks no permissions.
     #[prost(string, tag = "13")]
     pub access_digest: ::prost::alloc::string::String,
-    /// The ids of the keys that prove grants. A node signs with the first one.
+    /// The ids of the grant keys. A node signs with the first one.
     #[prost(string, repeated, tag = "14")]
     pub grant_key_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Whether the server accepts connections without TLS from other machines.
@@ -1254,11 +1260,12 @@ pub struct DiagnoseResponse {
     /// principal. Empty unless the caller has the `admin` permission, or `force` for all resources.
     #[prost(message, repeated, tag = "21")]
     pub client_certificates: ::prost::alloc::vec::Vec<Certificate>,
-    /// Only from a member: the keys that are written in its section \[cluster\]. Keys that differ from the replicated settings are
-    /// in an order in which Configure accepts them.
+    /// Only from a member: the settings in the section \[cluster\] of its config. They are ordered so that Configure accepts
+    /// the changes one after the other.
     #[prost(message, repeated, tag = "22")]
     pub configured_settings: ::prost::alloc::vec::Vec<ConfiguredSetting>,
-    /// When the server was started. It tells the processes behind one address apart, so `only_clocks` includes it.
+    /// When the server was started. It is also set with `only_clocks`, because it distinguishes the processes behind one
+    /// address.
     #[prost(uint64, tag = "23")]
     pub started_ms: u64,
 }
@@ -1277,7 +1284,8 @@ pub struct ConfiguredSetting {
     #[prost(string, tag = "4")]
     pub refusal: ::prost::alloc::string::String,
 }
-/// A certificate file. The validity period is that of the first certificate in a chain to expire, or of the last CA to expire.
+/// A certificate file. For a chain, the validity period is that of the certificate that expires first. For a CA file, it
+/// is that of the CA that expires last.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Certificate {
     #[prost(string, tag = "1")]
@@ -1337,8 +1345,8 @@ pub struct HistoryRequest {
     /// Omits records that began after this time. 0 means no upper bound.
     #[prost(uint64, tag = "4")]
     pub to_ms: u64,
-    /// The maximum number of released leases to return, and separately of expired or forced ones: up to 1,000. The newest are
-    /// returned. With 0, a node returns no claims.
+    /// The maximum number of ended leases to return, up to 1,000. It applies once to released leases, and once to expired
+    /// and force-released ones. The newest are returned. With 0, a node returns no claims.
     #[prost(uint32, tag = "5")]
     pub limit: u32,
 }
@@ -1402,7 +1410,7 @@ pub struct Gap {
 #[cfg_attr(feature = "admin", derive(serde::Serialize))]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaderSpan {
-    /// The name of the leader. Empty if a crash has made the node forget the leaders of this period.
+    /// The name of the leader. Empty if the node lost its record of this period in a crash.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]
@@ -1461,7 +1469,8 @@ pub struct ClaimRecord {
     /// The holder's note. Only for a held lease.
     #[prost(string, tag = "13")]
     pub note: ::prost::alloc::string::String,
-    /// A duration, for an ended lease: the gap before a late renewal within the lease's last ttl. 0 if no renewal was late.
+    /// A duration, for an ended lease: the time between a late renewal and the previous renewal. A renewal is late if less
+    /// than a third of the ttl was left. 0 if no renewal was late during the last ttl before the lease ended.
     #[prost(uint64, tag = "14")]
     pub late_renewal_ms: u64,
 }
@@ -1497,7 +1506,7 @@ pub struct ForcedRelease {
     #[prost(string, tag = "4")]
     pub reason: ::prost::alloc::string::String,
 }
-/// The requests with one stale token for one resource.
+/// A summary of the refused requests with the same stale token and resource.
 #[cfg_attr(feature = "admin", derive(serde::Serialize))]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StaleRefusal {
@@ -1529,7 +1538,7 @@ pub enum ClaimState {
     Unspecified = 0,
     Waiting = 1,
     Held = 2,
-    /// The lease has ended, and its resource or slot is still closed.
+    /// The lease has ended, and its resource or slot is still blocked.
     LockDelay = 3,
     /// The holder has ended the lease.
     Released = 4,
@@ -1716,7 +1725,8 @@ pub mod diagnostics_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Sets the metric `last_backup_timestamp_seconds`, because only the client knows that it has saved a backup. Needs `admin`.
+        /// Sets the metric `last_backup_timestamp_seconds`. The client calls this after a backup, because the server cannot
+        /// know whether the backup was saved. Needs `admin`.
         pub async fn record_backup(
             &mut self,
             request: impl tonic::IntoRequest<super::RecordBackupRequest>,
@@ -1776,7 +1786,8 @@ pub mod diagnostics_service_server {
             &self,
             request: tonic::Request<super::HistoryRequest>,
         ) -> std::result::Result<tonic::Response<super::HistoryResponse>, tonic::Status>;
-        /// Sets the metric `last_backup_timestamp_seconds`, because only the client knows that it has saved a backup. Needs `admin`.
+        /// Sets the metric `last_backup_timestamp_seconds`. The client calls this after a backup, because the server cannot
+        /// know whether the backup was saved. Needs `admin`.
         async fn record_backup(
             &self,
             request: tonic::Request<super::RecordBackupRequest>,

@@ -94,7 +94,7 @@ pub enum NodeRole {
     Leader = 1,
     /// The node follows a leader.
     Follower = 2,
-    /// The node stands for election, or it was the leader and has lost contact with the majority.
+    /// The node is a candidate in an election, or it was the leader and has lost contact with the majority.
     Candidate = 3,
     /// The node does not vote: it belongs to no cluster yet, or it is a new member that is still catching up.
     Learner = 4,
@@ -453,12 +453,12 @@ pub struct Lease {
     /// to Get and List: the time that was left when the node read the lease.
     #[prost(message, optional, tag = "5")]
     pub valid_for: ::core::option::Option<::prost_types::Duration>,
-    /// The claim's request id, 16 bytes. Only in responses to a client that presented it, because it is the key to the claim: a
-    /// client that knows it can renew and end the claim.
+    /// The claim's request id, 16 bytes. Only in responses to a client that sent this id, because any client that knows
+    /// the id can renew and end the claim.
     #[prost(bytes = "bytes", tag = "6")]
     pub request_id: ::prost::bytes::Bytes,
-    /// Proves to stores that this lease was granted: 20 bytes, or none if the cluster has no keys for it. Only in responses to a
-    /// client that presented the request id. A renewal can return a new proof.
+    /// Proves to stores that this lease was granted: 20 bytes, or empty if the cluster has no grant keys. Only in
+    /// responses to a client that presented the request id. A renewal can return a new proof.
     #[prost(bytes = "bytes", tag = "7")]
     pub proof: ::prost::bytes::Bytes,
     /// Whether the lease is exclusive, shared or a slot.
@@ -467,8 +467,8 @@ pub struct Lease {
     /// The number of the slot, from 0. Only for slots.
     #[prost(uint32, optional, tag = "9")]
     pub slot: ::core::option::Option<u32>,
-    /// The name to send to stores instead of `resource`, because the tokens of slots must not be compared: "jobs/pool#3" for
-    /// slot 3 of "jobs/pool". Empty if it is `resource`.
+    /// The name to send to stores instead of `resource`, such as "jobs/pool#3" for slot 3 of "jobs/pool". Each slot has
+    /// its own name, so that slots do not fence each other off. Empty if the name is the same as `resource`.
     #[prost(string, tag = "10")]
     pub fenced_as: ::prost::alloc::string::String,
     /// The holder's text for other clients. Only in responses to Get and List.
@@ -587,18 +587,19 @@ pub struct AcquireRequest {
     /// For a slot: how many slots the resource has, 1 to 1,000,000. All clients should send the same number.
     #[prost(uint32, tag = "7")]
     pub slots: u32,
-    /// For systems that cannot check tokens: how long the resource or slot stays closed after the lease, up to 24 h of lease time.
-    /// The cluster refuses more than its setting `lock_delay_max` (default 1 h). There is no lock-delay if the holder releases the
-    /// lease and says that its work has stopped. Absent or 0: no lock-delay.
+    /// For systems that cannot check tokens: how long the resource or slot stays blocked after the lease ends, up to 24 h
+    /// of lease time. The cluster refuses more than its setting `lock_delay_max` (default 1 h). There is no lock-delay if
+    /// the holder releases the lease and says that its work has stopped. Absent or 0: no lock-delay.
     #[prost(message, optional, tag = "8")]
     pub lock_delay: ::core::option::Option<::prost_types::Duration>,
     /// The holder's text for other clients, for example its address. At most 1,024 bytes of UTF-8 without control or invisible
     /// characters.
     #[prost(string, tag = "9")]
     pub note: ::prost::alloc::string::String,
-    /// For a job that many hosts start at the same time: lengthens the lock-delay, so that the resource or slot stays closed until
-    /// this long after the grant. It has the limits of `lock_delay`, and is skipped in the same way. For a job that must run
-    /// once, do not combine it with `wait` or SHARED, because each waiting or shared claim is granted, too.
+    /// For a job that many hosts start at the same time: lengthens the lock-delay, so that the resource or slot stays
+    /// blocked until this long after the grant. It has the same limits as `lock_delay`, and `work_stopped` skips it too.
+    /// For a job that must run once, do not combine it with `wait` or SHARED, because each waiting or shared claim would
+    /// also be granted, and would run the job again.
     #[prost(message, optional, tag = "10")]
     pub hold_at_least: ::core::option::Option<::prost_types::Duration>,
 }
@@ -607,15 +608,15 @@ pub struct AcquireResponse {
     /// The lease that was granted.
     #[prost(message, optional, tag = "1")]
     pub lease: ::core::option::Option<Lease>,
-    /// The revision just after the grant. It is a later one if an earlier attempt was granted, or if the node
-    /// missed the event of the grant and learned of it by renewing the claim.
+    /// The revision just after the grant. It can be a later revision if an earlier attempt was granted, or if the node
+    /// missed the grant event and learned of the grant from a renewal.
     #[prost(uint64, tag = "2")]
     pub revision: u64,
     /// The cluster's id. Send it with writes to a store, because the store refuses tokens of another cluster.
     #[prost(string, tag = "3")]
     pub cluster_id: ::prost::alloc::string::String,
 }
-/// Names 1 to 5,000 claims in total.
+/// A batch of renewals. Both lists together must contain 1 to 5,000 claims.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RenewRequest {
     /// Leases to renew, by token.
@@ -703,8 +704,8 @@ pub struct SetNoteRequest {
     /// The new note, as in AcquireRequest. Empty: none.
     #[prost(string, tag = "2")]
     pub note: ::prost::alloc::string::String,
-    /// The sequence number of this note, from 1. The cluster ignores the request if the claim had this number or a larger one, so
-    /// a delayed request cannot bring an old note back. 0: always replace the note.
+    /// The sequence number of this note, from 1. The cluster ignores the request if the claim already has a note with this
+    /// number or a larger one, so a delayed request cannot bring an old note back. 0: always replace the note.
     #[prost(uint64, tag = "3")]
     pub sequence: u64,
 }
@@ -754,7 +755,7 @@ pub struct ResourceState {
     /// The first claims in the queue, at most 100. Only in responses to Get.
     #[prost(message, repeated, tag = "7")]
     pub queue: ::prost::alloc::vec::Vec<Waiting>,
-    /// Number of leases that have ended and whose lock-delay still closes the resource or a slot.
+    /// Number of leases that have ended and whose lock-delay still blocks the resource or a slot.
     #[prost(uint64, tag = "8")]
     pub in_lock_delay: u64,
     /// Lease time until the first of these lock-delays ends. Absent if there is none.
@@ -763,29 +764,29 @@ pub struct ResourceState {
     /// The lock-delays that end first, at most 100. Only in responses to Get.
     #[prost(message, repeated, tag = "10")]
     pub lock_delays: ::prost::alloc::vec::Vec<LeaseInLockDelay>,
-    /// The owner of `lease`, or else of the lock-delay that ends first, as in Lease.
+    /// The owner of `lease`, as in `Lease.principal`. Without a lease, the owner of the lock-delay that ends first.
     #[prost(string, tag = "11")]
     pub principal: ::prost::alloc::string::String,
     /// The slots of each holder, if the resource has slots. Only in responses to Get.
     #[prost(message, optional, tag = "12")]
     pub slot_map: ::core::option::Option<SlotMap>,
 }
-/// The slots of a resource by their holders, such as the shards of each worker.
+/// The slots of a resource, grouped by holder, such as the shards of each worker.
 #[cfg_attr(feature = "admin", derive(serde::Serialize))]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SlotMap {
-    /// The number of slots. If the leases disagree, the largest one.
+    /// The number of slots. If the leases were acquired with different slot counts, the largest count.
     #[prost(uint32, tag = "1")]
     pub slots: u32,
     /// The holders, in byte order of their names.
     #[prost(message, repeated, tag = "2")]
     pub holders: ::prost::alloc::vec::Vec<SlotHolder>,
-    /// A slot below this number is in `holders`, or else it has no owner. It is less than `slots` only if the map is truncated:
+    /// `holders` lists every held slot below this number. The number is less than `slots` only if the map is truncated:
     /// the maps of one response cover at most 4,096 leases and lock-delays.
     #[prost(uint32, tag = "3")]
     pub complete_below: u32,
 }
-/// The leases with one `holder`.
+/// The slots that are held under one `holder` name.
 #[cfg_attr(feature = "admin", derive(serde::Serialize))]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SlotHolder {
@@ -796,7 +797,7 @@ pub struct SlotHolder {
     #[prost(uint32, repeated, tag = "2")]
     pub slots: ::prost::alloc::vec::Vec<u32>,
 }
-/// A lease that has ended, and whose lock-delay still closes its resource or slot.
+/// A lease that has ended, and whose lock-delay still blocks its resource or slot.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaseInLockDelay {
     /// The token that the lease had. With it, ForceRelease can end the lock-delay.
@@ -890,7 +891,7 @@ pub struct Event {
     /// `holder` from the Acquire request.
     #[prost(string, tag = "4")]
     pub holder: ::prost::alloc::string::String,
-    /// The claim's request id, 16 bytes. Only in a Session that has presented it; empty in a Watch.
+    /// The claim's request id, 16 bytes. Only in a Session on which the client has sent this id; empty in a Watch.
     #[prost(bytes = "bytes", tag = "5")]
     pub request_id: ::prost::bytes::Bytes,
     /// The fencing token. 0 if the claim has not been granted.
@@ -922,7 +923,8 @@ pub struct Event {
     /// For RELEASED: whether an operator has ended the lease with ForceRelease.
     #[prost(bool, tag = "14")]
     pub is_forced: bool,
-    /// For GRANTED, in a Session that has presented the request id: `Lease.proof`. Present even if it is empty.
+    /// The same as `Lease.proof`. Only for GRANTED, in a Session on which the client has sent the request id. Present even
+    /// if it is empty.
     #[prost(bytes = "bytes", optional, tag = "15")]
     pub proof: ::core::option::Option<::prost::bytes::Bytes>,
 }
@@ -988,14 +990,15 @@ pub mod session_response {
         /// Sent without a request: as the first message of every stream, and again when the leader or the members change.
         #[prost(message, tag = "7")]
         Welcome(::prost::alloc::boxed::Box<super::SessionWelcome>),
-        /// Sent without a request: an event of a claim that was acquired or renewed on this stream. A release on this stream is not
-        /// pushed, because its response reports it. If the stream has presented only the token, and the client may not inspect the
-        /// resource, then resource and holder are "(hidden)", and there is no note.
+        /// Sent without a request: an event of a claim that was acquired or renewed on this stream. A release on this stream
+        /// is not pushed, because its response reports it. If the client has sent only the token on this stream, and may not
+        /// inspect the resource, then resource and holder are "(hidden)", and there is no note.
         ///
         /// Events of different claims can be pushed in any order.
         ///
-        /// A push can get lost, and it does not say how long a lease is valid. A grant does not move the deadline of a claim, so the
-        /// last `valid_for` of the waiting claim still holds. If little of it is left, renew the claim before you act on it.
+        /// A push can get lost, and it does not say how long a lease is valid. A grant does not move the deadline of a
+        /// claim, so the last `valid_for` of the waiting claim still applies. If little of that time is left, renew the
+        /// claim before you act on it.
         #[prost(message, tag = "8")]
         Pushed(::prost::alloc::boxed::Box<super::Event>),
         /// The response to `set_note`.
@@ -1218,9 +1221,9 @@ pub mod lease_service_client {
         /// Returns OK only with a lease. A waiting call needs no renewals, because the node keeps the claim alive
         /// while the call is open. `lease.valid_for` still counts from before the call was sent.
         ///
-        /// If the call breaks, the node stops renewing the claim. Then retry the same request, or send Cancel. A retried Acquire finds
-        /// the existing claim and does not extend its deadline. A waiting claim expires about 2 s after its client has closed its call
-        /// or Session, unless it was retried or renewed elsewhere.
+        /// If the call is interrupted, the node stops renewing the claim. The client should then retry the same request, or
+        /// send Cancel. A retried Acquire finds the existing claim and does not extend its deadline. A waiting claim expires
+        /// about 2 s after its client has closed its call or Session, unless it was retried or renewed elsewhere.
         ///
         /// A resource has one FIFO queue for all kinds of claims: a claim is granted when it is the first in the queue and is
         /// compatible with the leases that are held.
@@ -1305,8 +1308,8 @@ pub mod lease_service_client {
                 .insert(GrpcMethod::new("leasehold.lease.v1.LeaseService", "Release"));
             self.inner.unary(req, path, codec).await
         }
-        /// Ends a claim by its request id, whether it waits or is held. The cluster remembers an id that it does
-        /// not know yet. If the Acquire with this id arrives later, it is refused with ENDED.
+        /// Ends a claim by its request id, whether it waits or is held. If the id is unknown, the cluster records it as ended.
+        /// So a delayed Acquire with this id is refused with ENDED.
         pub async fn cancel(
             &mut self,
             request: impl tonic::IntoRequest<super::CancelRequest>,
@@ -1379,8 +1382,8 @@ pub mod lease_service_client {
                 .insert(GrpcMethod::new("leasehold.lease.v1.LeaseService", "Get"));
             self.inner.unary(req, path, codec).await
         }
-        /// Reads all resources with claims whose names start with a prefix, in byte order, in pages. Each page is
-        /// linearizable, but two pages may show different revisions.
+        /// Lists the resources under a prefix that have claims, in byte order, in pages. Each page is linearizable, but two
+        /// pages may show different revisions.
         pub async fn list(
             &mut self,
             request: impl tonic::IntoRequest<super::ListRequest>,
@@ -1433,12 +1436,13 @@ pub mod lease_service_client {
         /// Multiplexes all requests of one client on one stream. The client sends numbered attempts. The node sends their responses,
         /// in any order, and pushes events of this client's claims.
         ///
-        /// If the node has no room for an attempt, it returns QUEUE_FULL and reads the stream more slowly for a while. If the client
-        /// leaves too many responses unread, the node ends the stream with OUTCOME_UNKNOWN. Other calls on the same connection are not
-        /// affected.
+        /// If the node's queue has no room for an attempt, it returns QUEUE_FULL and reads the stream more slowly for a while.
+        /// If the client leaves too many responses unread, the node ends the stream with OUTCOME_UNKNOWN. Other calls on the
+        /// same connection are not affected.
         ///
-        /// A node that has too many sessions ends those without a live claim first, with QUEUE_FULL. Open a new one when you need it,
-        /// and renew your claims on it immediately. Pushed events are only hints: a node at its limits drops them.
+        /// A node that has too many sessions ends those without a live claim first, with QUEUE_FULL. Open a new session when
+        /// you need one, and renew your claims on it immediately. Pushed events are only hints: a node at its limits drops
+        /// them.
         pub async fn session(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::SessionRequest>,
@@ -1485,9 +1489,9 @@ pub mod lease_service_server {
         /// Returns OK only with a lease. A waiting call needs no renewals, because the node keeps the claim alive
         /// while the call is open. `lease.valid_for` still counts from before the call was sent.
         ///
-        /// If the call breaks, the node stops renewing the claim. Then retry the same request, or send Cancel. A retried Acquire finds
-        /// the existing claim and does not extend its deadline. A waiting claim expires about 2 s after its client has closed its call
-        /// or Session, unless it was retried or renewed elsewhere.
+        /// If the call is interrupted, the node stops renewing the claim. The client should then retry the same request, or
+        /// send Cancel. A retried Acquire finds the existing claim and does not extend its deadline. A waiting claim expires
+        /// about 2 s after its client has closed its call or Session, unless it was retried or renewed elsewhere.
         ///
         /// A resource has one FIFO queue for all kinds of claims: a claim is granted when it is the first in the queue and is
         /// compatible with the leases that are held.
@@ -1515,8 +1519,8 @@ pub mod lease_service_server {
             &self,
             request: tonic::Request<super::ReleaseRequest>,
         ) -> std::result::Result<tonic::Response<super::ReleaseResponse>, tonic::Status>;
-        /// Ends a claim by its request id, whether it waits or is held. The cluster remembers an id that it does
-        /// not know yet. If the Acquire with this id arrives later, it is refused with ENDED.
+        /// Ends a claim by its request id, whether it waits or is held. If the id is unknown, the cluster records it as ended.
+        /// So a delayed Acquire with this id is refused with ENDED.
         async fn cancel(
             &self,
             request: tonic::Request<super::CancelRequest>,
@@ -1535,8 +1539,8 @@ pub mod lease_service_server {
             &self,
             request: tonic::Request<super::GetRequest>,
         ) -> std::result::Result<tonic::Response<super::GetResponse>, tonic::Status>;
-        /// Reads all resources with claims whose names start with a prefix, in byte order, in pages. Each page is
-        /// linearizable, but two pages may show different revisions.
+        /// Lists the resources under a prefix that have claims, in byte order, in pages. Each page is linearizable, but two
+        /// pages may show different revisions.
         async fn list(
             &self,
             request: tonic::Request<super::ListRequest>,
@@ -1564,12 +1568,13 @@ pub mod lease_service_server {
         /// Multiplexes all requests of one client on one stream. The client sends numbered attempts. The node sends their responses,
         /// in any order, and pushes events of this client's claims.
         ///
-        /// If the node has no room for an attempt, it returns QUEUE_FULL and reads the stream more slowly for a while. If the client
-        /// leaves too many responses unread, the node ends the stream with OUTCOME_UNKNOWN. Other calls on the same connection are not
-        /// affected.
+        /// If the node's queue has no room for an attempt, it returns QUEUE_FULL and reads the stream more slowly for a while.
+        /// If the client leaves too many responses unread, the node ends the stream with OUTCOME_UNKNOWN. Other calls on the
+        /// same connection are not affected.
         ///
-        /// A node that has too many sessions ends those without a live claim first, with QUEUE_FULL. Open a new one when you need it,
-        /// and renew your claims on it immediately. Pushed events are only hints: a node at its limits drops them.
+        /// A node that has too many sessions ends those without a live claim first, with QUEUE_FULL. Open a new session when
+        /// you need one, and renew your claims on it immediately. Pushed events are only hints: a node at its limits drops
+        /// them.
         async fn session(
             &self,
             request: tonic::Request<tonic::Streaming<super::SessionRequest>>,

@@ -22,8 +22,8 @@ pub struct PeerInfo {
     /// 16 random bytes, chosen at this start. Two processes that run on copies of one disk differ here.
     #[prost(bytes = "bytes", tag = "6")]
     pub boot_id: ::prost::bytes::Bytes,
-    /// The last 128 starts before this one, the latest last. Each has 12 bytes: the CRC-32C of its `boot_id`,
-    /// and its `recovered`, both little-endian.
+    /// The last 128 starts before this one, oldest first. Each has 12 bytes: the CRC-32C of its `boot_id`, and its
+    /// `recovered`, both little-endian.
     ///
     /// Peers use this to recognise an old copy of a disk, however often the copy is started. Either the start
     /// that a peer remembers is missing from the list, or a later start recovered fewer groups than were
@@ -40,8 +40,7 @@ pub struct PeerInfo {
     /// Empty if the node belongs to no cluster yet, and in `AppendRequest.known`.
     #[prost(string, tag = "10")]
     pub cluster_id: ::prost::alloc::string::String,
-    /// The newest version of the log's data that the node reads. A leader writes a new version only after every
-    /// member reads it.
+    /// The newest data version that the node can read. A leader writes a new version only when every member can read it.
     #[prost(uint32, tag = "11")]
     pub data_version: u32,
 }
@@ -66,8 +65,9 @@ pub struct Hello {
 }
 /// Answers a `Hello`, in the metadata of a refusal (`leasehold-greeting-bin`).
 ///
-/// A proof is an HMAC-SHA256. Its key is the cluster's secret, or the listener's disk id while the listener belongs to no
-/// cluster. It covers a list of parts, each after its length. Lengths and numbers have 8 bytes, little-endian.
+/// A proof is an HMAC-SHA256. Its key is the cluster's secret, or the listener's disk id while the listener belongs to
+/// no cluster. It covers a list of parts, each prefixed with its length. Lengths and numbers have 8 bytes,
+/// little-endian.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Greeting {
     /// The listener's node id, and the peer address in its config.
@@ -76,7 +76,8 @@ pub struct Greeting {
     #[prost(string, tag = "2")]
     pub peer_address: ::prost::alloc::string::String,
     /// Unique to this connection. Each later call on it has a proof of "call", `node_id` and `challenge`
-    /// (`leasehold-proof-bin`). A listener that has used its disk id gets the proofs for both keys, one after the other.
+    /// (`leasehold-proof-bin`). If the listener's greeting used its disk id as the key, each call carries the proofs for
+    /// both keys, one after the other.
     #[prost(bytes = "bytes", tag = "3")]
     pub challenge: ::prost::bytes::Bytes,
     /// The proof of "greeting", `node_id`, `challenge`, `peer_address` and `Hello.nonce`.
@@ -90,8 +91,8 @@ pub struct Call {
     pub from: ::core::option::Option<PeerInfo>,
     /// The node that the sender wants to reach. Any other node refuses the call.
     ///
-    /// An empty `Call` asks which node answers at an address. It needs no proof, and only `Introduce` accepts it. Only a
-    /// node that belongs to no cluster answers, if it is configured to replace members (`replace_emptied`).
+    /// An empty `Call` asks which node answers at an address. It needs no proof, and only `Introduce` accepts it. A node
+    /// answers only if it belongs to no cluster and has `replace_emptied` set.
     #[prost(uint64, tag = "2")]
     pub to_node_id: u64,
 }
@@ -101,7 +102,7 @@ pub struct IntroduceRequest {
     #[prost(bytes = "bytes", tag = "1")]
     pub padding: ::prost::bytes::Bytes,
 }
-/// The receiver belongs to the sender's cluster or to none. Otherwise the call fails.
+/// The receiver's state. The call succeeds only if the receiver belongs to the sender's cluster, or to no cluster.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct IntroduceReply {
     /// The receiver itself. Only in the response to an empty `Call`.
@@ -113,7 +114,7 @@ pub struct IntroduceReply {
     /// The members that do not answer the receiver's calls.
     #[prost(uint64, repeated, tag = "4")]
     pub unreachable_node_ids: ::prost::alloc::vec::Vec<u64>,
-    /// The nodes that were removed last, as far as the receiver knows that their removal is committed.
+    /// The most recently removed nodes. Only removals that the receiver knows to be committed are listed.
     #[prost(uint64, repeated, tag = "5")]
     pub removed_node_ids: ::prost::alloc::vec::Vec<u64>,
     /// The index of the last log entry that the receiver has applied.
@@ -178,8 +179,8 @@ pub struct Membership {
     /// The cluster's encoded initial state. The same in every membership of a cluster.
     #[prost(bytes = "bytes", tag = "5")]
     pub initial_state: ::prost::bytes::Bytes,
-    /// The nodes whose removal was started most recently, oldest first. A node that is not among `members` has been
-    /// removed. Consensus does not depend on this list.
+    /// The nodes whose removal was started most recently, oldest first. The removal is complete if the node is not among
+    /// `members`. Consensus does not depend on this list.
     #[prost(message, repeated, tag = "6")]
     pub leavers: ::prost::alloc::vec::Vec<Member>,
 }
@@ -331,7 +332,7 @@ pub struct TransferLeaderRequest {
     /// The node that should lead next.
     #[prost(uint64, tag = "2")]
     pub to_node_id: u64,
-    /// The last log entry that this node must have before it stands for election.
+    /// The last log entry that the next leader must have before it starts an election.
     #[prost(message, optional, tag = "3")]
     pub last_log_id: ::core::option::Option<LogId>,
 }

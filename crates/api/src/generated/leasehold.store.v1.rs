@@ -82,12 +82,13 @@ pub struct WriteRequest {
     /// of another cluster refuses the write with WRONG_CLUSTER. Empty: not checked.
     #[prost(string, tag = "5")]
     pub cluster_id: ::prost::alloc::string::String,
-    /// `Lease.proof` of the lease. A store that has the cluster's keys refuses a token without it (BAD_PROOF), and then the
-    /// `cluster_id` is needed, too.
+    /// `Lease.proof` of the lease. A store with grant keys refuses a token without a proof (BAD_PROOF). Such a store also
+    /// requires `cluster_id`.
     #[prost(bytes = "bytes", tag = "6")]
     pub proof: ::prost::bytes::Bytes,
-    /// `StatusResponse.database_id`, for clients that use several stores. All must have the same database, because each
-    /// database has its own marks. Others refuse the request with WRONG_DATABASE. 0: not checked.
+    /// `StatusResponse.database_id`, for clients that use several stores. These stores must share one database, because
+    /// each database has its own marks. A store with another database refuses the request with WRONG_DATABASE. 0: not
+    /// checked.
     #[prost(fixed64, tag = "7")]
     pub database_id: u64,
 }
@@ -323,8 +324,8 @@ pub struct ResetMarkRequest {
     /// The token of the operator's lease. It must have been granted after `from` and `mark_resets` were read.
     #[prost(uint64, tag = "3")]
     pub token: u64,
-    /// `StatusResponse.mark_resets`. The call is refused if marks were reset since then, so that a delayed call can never let
-    /// an old token in.
+    /// `StatusResponse.mark_resets`. The call is refused if marks were reset since then, so that a delayed call can never
+    /// make the store accept an old token.
     #[prost(uint64, tag = "4")]
     pub mark_resets: u64,
 }
@@ -359,8 +360,8 @@ pub struct AdoptRequest {
     /// The id of the new cluster.
     #[prost(string, tag = "1")]
     pub cluster_id: ::prost::alloc::string::String,
-    /// The store refuses all smaller tokens. This is the first token of the new cluster. For an unbound store it is the next
-    /// token, because that store may have lost marks of this cluster.
+    /// The store refuses all smaller tokens. This is the first token of the new cluster. For an unbound store, send the
+    /// cluster's next token instead, because the store may have lost marks of this cluster.
     #[prost(uint64, tag = "2")]
     pub first_token: u64,
     /// `StatusResponse.database_id`, read before `first_token`. So a delayed call cannot bind a store that has lost its data
