@@ -5,7 +5,9 @@ use std::io::{BufRead, BufReader};
 use std::process::{Output, Stdio};
 use std::time::Duration;
 
-use crate::harness::timing::{FAILOVER_TTL as TTL, assert_held, status, wait_for_status};
+use crate::harness::timing::{
+    FAILOVER_TTL as TTL, assert_held, status, wait_for_rejoin, wait_for_status,
+};
 use crate::harness::wire::{self, acquire};
 use crate::harness::{Cluster, TIMEOUT, free_ports, wait_for};
 use leasehold_api::pb::admin::v1::admin_service_client::AdminServiceClient;
@@ -199,9 +201,9 @@ async fn member_addresses_can_be_updated_without_losing_leases() {
     // The addresses are stored in the Raft log, so they survive a restart.
     (0..3).for_each(|at| cluster.kill(at));
     (0..3).for_each(|at| cluster.start_node(at));
-    wait_for("all nodes to commit", || {
-        cluster.command(&["status"]).output().unwrap().status.success().then_some(())
-    });
+    for at in 0..3 {
+        wait_for_rejoin(&cluster, at).await;
+    }
     assert!(cluster.cli(&["renew", "kept", "--token", &token]).await.status.success());
 }
 
