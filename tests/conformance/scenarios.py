@@ -658,7 +658,7 @@ def acquire_all_takes_all_in_byte_order_or_none(testbed):
 
 
 @scenario(34)
-def an_observer_says_when_it_cannot_follow_and_then_resumes(testbed):
+def an_observer_reports_an_outage_and_then_resumes(testbed):
     driver = testbed.start_driver()
     lease = driver.acquire("a", HOUR, note="leads")
     testbed.stays_held(0, lease)
@@ -672,7 +672,7 @@ def an_observer_says_when_it_cannot_follow_and_then_resumes(testbed):
 
 
 @scenario(35, settings="[limits]\nwatches_max = 1\n")
-def an_observer_says_when_the_node_has_no_room_for_its_watch(testbed):
+def an_observer_reports_that_the_node_has_no_room_for_its_watch(testbed):
     driver = testbed.start_driver()
     testbed.stays_held(0, driver.acquire("a", HOUR))
     for resource in "a", "b":

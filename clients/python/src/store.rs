@@ -117,7 +117,8 @@ impl FencedStore {
     fn once(&self, run: String) -> PyResult<Call> {
         let (fenced, servers) = self.0.get()?.clone();
         let ((begin, begun), (finish, finished)) = (oneshot::channel(), oneshot::channel());
-        // The channels fail only after Python has dropped its call. Nothing is recorded then.
+        // `begin.send` and `finished` fail only if Python has dropped its call. The run is then not
+        // recorded as done.
         let work = async move {
             let _ = begin.send(());
             finished.await.map_err(|_| Error::Closed)

@@ -38,8 +38,8 @@ pub struct Settings {
     pub stamp_interval_ms: u64,
     /// Maximum number of overdue claims that one log entry ends: 1 to 100,000,000. The next entries
     /// end the others, so that other commands are not delayed for long. Until then these claims
-    /// still count against the limits, and a renewal can still extend them. Apart from that,
-    /// clients cannot observe this setting.
+    /// still count against the limits, and a renewal can still extend them. Their expiry events,
+    /// and the grants to their waiters, also come later.
     pub ends_per_entry: u64,
 }
 

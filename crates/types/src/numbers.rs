@@ -8,8 +8,8 @@ use core::time::Duration;
 use crate::bad_field::BadField;
 
 /// The number of a grant. Every later grant in the cluster has a larger number, even if it is for
-/// another resource. A number is never reused. Only shared leases that are held together have the
-/// same token.
+/// another resource. A number is never reused. The exception is a shared lease, which gets the
+/// token of the shared leases that already hold its resource.
 ///
 /// Only the lease state machine issues tokens. The idea is Chubby's sequencer (Burrows, OSDI 2006,
 /// section 2.4); the name is Kleppmann's (2016).

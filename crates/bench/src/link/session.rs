@@ -42,12 +42,12 @@ struct State {
     /// `None` while the stream is being reopened.
     outgoing: Option<mpsc::Sender<SessionRequest>>,
     answers: HashMap<u64, oneshot::Sender<Result<Message, OpError>>>,
-    waiting: HashMap<Bytes, Waiting>,
+    waiting: HashMap<Bytes, PendingAcquire>,
 }
 
 /// A claim that may have to wait in the queue.
 #[derive(Debug)]
-struct Waiting {
+struct PendingAcquire {
     granted: oneshot::Sender<Result<u64, OpError>>,
     /// Whether the cluster has confirmed that the claim waits in the queue. Only confirmed claims
     /// are renewed.
@@ -69,7 +69,7 @@ impl Session {
         if !wait.is_zero() {
             // Register the claim before sending it, because the event with its grant may arrive
             // right after the response.
-            let waiting = Waiting { granted, answered: false };
+            let waiting = PendingAcquire { granted, answered: false };
             self.shared.state.lock().waiting.insert(request.clone(), waiting);
         }
         let outcome = match self.send_command(Command::Acquire(Box::new(ask.into_wire()))).await {

@@ -72,7 +72,7 @@ pub(crate) struct DevArgs {
 
 /// What a client needs to connect to the cluster.
 #[derive(Debug, Serialize)]
-struct Addresses {
+struct ConnectionInfo {
     endpoints: String,
     store: String,
     ui: String,
@@ -82,7 +82,7 @@ struct Addresses {
     key: Option<PathBuf>,
 }
 
-impl Addresses {
+impl ConnectionInfo {
     /// The environment of the cluster's clients. `None`: the variable must not be set.
     fn environment(&self) -> [(&'static str, Option<OsString>); 9] {
         let path = |path: &Option<PathBuf>| path.clone().map(OsString::from);
@@ -100,7 +100,7 @@ impl Addresses {
     }
 }
 
-impl Show for Addresses {
+impl Show for ConnectionInfo {
     fn text(&self) -> String {
         let set = self.environment().into_iter().filter_map(|(name, value)| Some((name, value?)));
         let lines = set.map(|(name, value)| format!("export {name}={}", value.display()));
@@ -134,7 +134,7 @@ pub(crate) async fn run(common: &Common, args: &DevArgs) -> Result<Exit, Failure
     let (endpoints, store) = (cluster.endpoints().join(","), cluster.store_address().to_owned());
     let web_ui = cluster.web_ui().await?;
     let (ui, data_dir) = (web_ui.url.clone(), cluster.directory.clone());
-    let addresses = Addresses { endpoints, store, ui, data_dir, ca, cert, key };
+    let addresses = ConnectionInfo { endpoints, store, ui, data_dir, ca, cert, key };
     let work = async {
         if let Some((program, arguments)) = args.command.split_first() {
             return run_command(program, arguments, &addresses, &mut signals).await;
@@ -162,7 +162,7 @@ pub(crate) async fn run(common: &Common, args: &DevArgs) -> Result<Exit, Failure
 async fn run_command(
     program: &OsString,
     arguments: &[OsString],
-    addresses: &Addresses,
+    addresses: &ConnectionInfo,
     signals: &mut Signals,
 ) -> Result<Exit, Failure> {
     let mut command = Command::new(program);

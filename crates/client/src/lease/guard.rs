@@ -285,8 +285,8 @@ impl LeaseGuard {
     }
 
     /// Stops renewing, but does not release: the lease remains held until its ttl runs out. Returns
-    /// the moment until which it is valid, which may be as little as half a ttl from now. For
-    /// programs that pass the token to another process and exit.
+    /// the moment until which it is valid, which can be much less than a ttl from now. For programs
+    /// that pass the token to another process and exit.
     pub fn leave(self) -> Moment {
         let bound = self.bound();
         self.lease.view.mark_lost(LostReason::Released);

@@ -197,7 +197,8 @@ impl Identity {
 
     /// The cluster id to send with a unary call. `None` if no endpoint has responded yet.
     ///
-    /// # Errors [`Fault::OtherCluster`], if the endpoints have never agreed, or
+    /// # Errors
+    /// [`Fault::OtherCluster`], if the endpoints have never agreed, or
     /// [`Fault::Unreachable`] if too few respond. A call about an existing claim fails only if the
     /// client has no cluster id yet.
     pub(crate) async fn cluster_id_for_call(

@@ -6,7 +6,7 @@
 //! So this gate blocks the leader's heartbeats and entries for some time, in which the followers
 //! may elect another leader. If a majority responds to the probes, the gate then opens for the same
 //! duration, so that the leader can continue. The gate repeats this until a majority responds to
-//! the leader again. It matters for liveness only, never for safety.
+//! the leader again. The gate affects only liveness, never safety.
 //!
 //! Late responses count, because a slow follower is still alive. But heartbeat responses are not
 //! enough: a lagging follower must also acknowledge appends.

@@ -14,7 +14,7 @@ use leasehold_types::{
 use crate::disconnects::{Waiter, withdraw_later};
 use crate::hub::Subscriber;
 use crate::pipeline::{Pipeline, unexpected};
-use crate::waiting::Verdict;
+use crate::waiting::WaitOutcome;
 
 /// Like [`Pipeline::command`], and then waits for the grant.
 pub(crate) async fn acquire(
@@ -104,14 +104,14 @@ async fn wait_for_grant(
                 EventKind::Ended { why, .. } => return Err(refusal_for_end(why).into()),
             },
             verdict = &mut verdict => match verdict {
-                Ok(Verdict::Held { claim, deadline, revision }) => {
+                Ok(WaitOutcome::Held { claim, deadline, revision }) => {
                     break (claim, deadline, revision);
                 }
-                Ok(Verdict::Gone(Refusal::Ended { why })) => {
+                Ok(WaitOutcome::Gone(Refusal::Ended { why })) => {
                     return Err(refusal_for_end(why).into())
                 }
-                Ok(Verdict::Gone(refusal)) => return Err(refusal.into()),
-                Ok(Verdict::Unreachable(fault)) => return Err(outcome_unknown(&fault)),
+                Ok(WaitOutcome::Gone(refusal)) => return Err(refusal.into()),
+                Ok(WaitOutcome::Unreachable(fault)) => return Err(outcome_unknown(&fault)),
                 Err(_) => return Err(outcome_unknown(&Fault::ShuttingDown)),
             },
             () = context.rules_changed() => {

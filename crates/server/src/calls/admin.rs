@@ -151,8 +151,8 @@ impl Call for pb::PingRequest {
             return Ok(pb::PingResponse { error: "no such member".into(), ..Default::default() });
         };
         let error = large.as_ref().err().map(ToString::to_string).unwrap_or_default();
-        // The handshake has verified the member's id, so a rejected response means that its disk id
-        // is wrong.
+        // The handshake has verified the member's id, so a rejected response means that it runs on
+        // an old copy of its disk.
         let is_refused = matches!(large, Err(PeerFault::AnswerRejected { .. }));
         let reply = small.or(large);
         let answered = reply.is_ok() || is_refused;

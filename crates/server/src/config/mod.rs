@@ -76,7 +76,8 @@ pub struct Config {
 impl Config {
     /// Reads and checks a config, without any other effect.
     ///
-    /// # Errors [`ConfigError`], which names the file or the environment variable, and the key of a
+    /// # Errors
+    /// [`ConfigError`], which names the file or the environment variable, and the key of a
     /// bad value.
     pub fn load(sources: &ConfigSources) -> Result<Self, ConfigError> {
         load_config::<sections::RawConfig, _>(sources)

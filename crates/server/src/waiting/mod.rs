@@ -35,7 +35,7 @@ const ARRIVALS_MAX: usize = 1_024;
 
 /// A renewal result that completes a waiting call.
 #[derive(Clone, Debug)]
-pub(crate) enum Verdict {
+pub(crate) enum WaitOutcome {
     /// The claim is held. The grant event was lost or is late.
     Held {
         claim: ClaimAnswer,
@@ -54,7 +54,7 @@ pub(crate) enum Verdict {
 struct Arrival {
     caller: Caller,
     claim: ClaimAnswer,
-    verdict: oneshot::Sender<Verdict>,
+    verdict: oneshot::Sender<WaitOutcome>,
 }
 
 /// A handle to the task that renews waiting claims. Cheap to clone.
@@ -79,7 +79,7 @@ impl WaitingRoom {
         &self,
         caller: Caller,
         claim: ClaimAnswer,
-    ) -> oneshot::Receiver<Verdict> {
+    ) -> oneshot::Receiver<WaitOutcome> {
         let (verdict, receiver) = oneshot::channel();
         // A failure drops the sender, which closes the returned channel.
         let _ = self.arrivals.send(Arrival { caller, claim, verdict }).await;
@@ -91,7 +91,7 @@ type RenewalResult = (Vec<RequestId>, Result<Outcome, Fault>);
 
 pub(crate) struct Task {
     node: Node,
-    schedule: Schedule<oneshot::Sender<Verdict>>,
+    schedule: Schedule<oneshot::Sender<WaitOutcome>>,
     inbox: mpsc::Receiver<Arrival>,
     under_way: FuturesUnordered<BoxFuture<'static, RenewalResult>>,
 }
@@ -153,9 +153,9 @@ impl Task {
                     continue;
                 }
                 Ok(claim) => {
-                    Verdict::Held { deadline: at.plus_ms(claim.valid_for_ms), claim, revision }
+                    WaitOutcome::Held { deadline: at.plus_ms(claim.valid_for_ms), claim, revision }
                 }
-                Err(refusal) => Verdict::Gone(refusal),
+                Err(refusal) => WaitOutcome::Gone(refusal),
             };
             send_to_all(self.schedule.remove(request), &verdict);
         }
@@ -165,12 +165,12 @@ impl Task {
         let now = self.node.runtime().now();
         for request in claims {
             let given_up = self.schedule.on_renewal_failed(now, request);
-            send_to_all(given_up, &Verdict::Unreachable(fault.clone()));
+            send_to_all(given_up, &WaitOutcome::Unreachable(fault.clone()));
         }
     }
 }
 
-fn send_to_all(waiters: Vec<oneshot::Sender<Verdict>>, verdict: &Verdict) {
+fn send_to_all(waiters: Vec<oneshot::Sender<WaitOutcome>>, verdict: &WaitOutcome) {
     for waiter in waiters {
         // Fails only if the call has ended meanwhile.
         let _ = waiter.send(verdict.clone());
@@ -267,7 +267,7 @@ mod tests {
         within(cancelled).await.expect("cancelled");
         let verdict =
             within(room.keep_alive(Caller::NODE, waiting.clone()).await).await.expect("a verdict");
-        let Verdict::Held { claim, deadline, .. } = verdict else { panic!("{verdict:?}") };
+        let WaitOutcome::Held { claim, deadline, .. } = verdict else { panic!("{verdict:?}") };
         assert!(token(&claim) > Some(held) && deadline >= LeaseTime(60_000));
         let now = node.query(leasehold_core::LeaseState::now).await.expect("the node runs");
         assert!(deadline <= now.plus_ms(60_000), "{deadline:?} is more than a ttl after {now:?}");
@@ -276,7 +276,7 @@ mod tests {
         within(cancelled).await.expect("cancelled");
         let verdict =
             within(room.keep_alive(Caller::NODE, waiting).await).await.expect("a verdict");
-        assert!(matches!(verdict, Verdict::Gone(Refusal::Ended { .. })), "{verdict:?}");
+        assert!(matches!(verdict, WaitOutcome::Gone(Refusal::Ended { .. })), "{verdict:?}");
         node.shutdown().await;
     }
 
@@ -297,7 +297,10 @@ mod tests {
         tokio::spawn(task.run());
         let verdicts = within(futures_util::future::try_join_all(verdicts)).await.expect("sent");
         assert!(
-            matches!(verdicts[..], [Verdict::Held { .. }, Verdict::Gone(_), Verdict::Gone(_)]),
+            matches!(
+                verdicts[..],
+                [WaitOutcome::Held { .. }, WaitOutcome::Gone(_), WaitOutcome::Gone(_)]
+            ),
             "{verdicts:?}"
         );
         node.shutdown().await;
@@ -314,6 +317,6 @@ mod tests {
         node.shutdown().await;
         let verdict =
             within(room.keep_alive(Caller::NODE, waiting).await).await.expect("a verdict");
-        assert!(matches!(verdict, Verdict::Unreachable(_)), "{verdict:?}");
+        assert!(matches!(verdict, WaitOutcome::Unreachable(_)), "{verdict:?}");
     }
 }

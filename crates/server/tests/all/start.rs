@@ -1,4 +1,4 @@
-//! Tests of errors that prevent a start or end a node.
+//! Tests of a node's startup errors and fatal runtime errors.
 
 use std::collections::BTreeSet;
 use std::future::pending;

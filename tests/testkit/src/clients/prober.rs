@@ -57,7 +57,8 @@ impl Prober {
 
     /// Sends requests until `ending` is set.
     ///
-    /// # Errors A record could not be written, or a lease does not match its request.
+    /// # Errors
+    /// A record could not be written, or a lease does not match its request.
     pub async fn probe(mut self, ending: &AtomicBool) -> Outcome<()> {
         while !ending.load(Ordering::Relaxed) {
             let resource = format!("{PREFIX}{}", self.random.u32(..RESOURCES));

@@ -43,7 +43,8 @@ pub struct WorkloadConfig {
     pub drops_one_in: u32,
     /// Maximum number of increments under one lease.
     pub increments_per_lease: u32,
-    /// One in n increments pauses the process between the lease check and the write; 0 means none.
+    /// With probability 1/n, an increment pauses the process between the lease check and the write.
+    /// 0 disables these pauses.
     pub stops_one_in: u32,
     /// Maximum pause before each acquire and each increment.
     pub pause: Duration,

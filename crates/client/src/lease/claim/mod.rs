@@ -129,7 +129,7 @@ pub(crate) struct Claim {
     /// The application received the lease, and has not reported that its work has stopped.
     may_work: bool,
     phase: Phase,
-    /// The ttl that the cluster applies. Until the first response, the requested one.
+    /// The ttl that the cluster applies. Before the first response, this is the requested ttl.
     ttl: LeaseTtl,
     validity: Option<Validity>,
     /// How long before expiry the holder gets a stop notice. Zero after the notice.
@@ -255,7 +255,7 @@ impl Claim {
         self.acquire.request
     }
 
-    /// The ttl that the cluster applies. Until the first response, the requested one.
+    /// The ttl that the cluster applies. Before the first response, this is the requested ttl.
     pub(crate) const fn ttl(&self) -> Duration {
         self.ttl.as_duration()
     }

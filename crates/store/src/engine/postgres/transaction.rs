@@ -24,9 +24,10 @@ use crate::rules::{
 /// together take one to three seconds.
 pub(super) const TRIES_MAX: u32 = 1_000;
 pub(super) const BACKOFF: Duration = Duration::from_millis(2);
-/// A request uses [`wait_for_mark`] after its first try. It does so again after this many tries or,
-/// if the database is slow, after this time.
+/// A write that finds its mark locked calls [`wait_for_mark`] after its first try, and then once
+/// per this many tries.
 pub(super) const TRIES_BETWEEN_WAITS: u32 = 25;
+/// A request also calls [`wait_for_mark`] after it has tried for this long.
 pub(super) const WAIT_AFTER: Duration = Duration::from_millis(100);
 /// A request that writes at most this many bytes always fits in the transaction, so that large
 /// requests cannot delay it.

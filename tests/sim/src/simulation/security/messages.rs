@@ -84,7 +84,8 @@ pub(super) struct ResponseSummary {
 }
 
 impl Method {
-    /// # Panics If the method is unknown. Add each new method here, so that the monitor knows which
+    /// # Panics
+    /// If the method is unknown. Add each new method here, so that the monitor knows which
     /// permission it needs.
     pub(super) fn of(path: &str) -> Self {
         let name = path.rsplit('.').next().and_then(|name| name.split_once('/'));
