@@ -132,7 +132,7 @@ impl<RT: AsyncRuntime> Peers<RT> {
         }
         let (_, result) = last.insert((RT::Instant::now(), None));
         let message = |len| rpc::Introduce(pb::IntroduceRequest { padding: vec![0; len].into() });
-        let new = self.transport.link(member, Lane::Log, &self.auth.identity);
+        let new = self.transport.link(member, Lane::LinkTest, &self.auth.identity);
         let (small, large) = tokio::join!(
             self.call(member, Lane::Urgent, message(0), within),
             self.call_on(new, member, message(PADDING_BYTES), within),

@@ -39,6 +39,8 @@ pub enum Lane {
     Snapshot,
     /// Client commands that a follower passes to the leader.
     Forward,
+    /// The large message of a [link test](crate::LinkTest). Each test opens a new connection.
+    LinkTest,
 }
 
 /// A response with the identity of its sender.

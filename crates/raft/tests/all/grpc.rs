@@ -11,7 +11,7 @@ use leasehold_core::{Answer, Standing};
 use leasehold_fake_disk::FakeDisk;
 use leasehold_net::TcpConnector;
 use leasehold_raft::transport::{Lane, PeerFault, rpc};
-use leasehold_raft::{Limits, Member, SnapshotPolicy, grpc, pb};
+use leasehold_raft::{Limits, Member, SnapshotPolicy, Timing, grpc, pb};
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
@@ -103,6 +103,33 @@ async fn wrong_cluster_wrong_node_and_unreachable_peer_give_distinct_errors() {
     let nobody = Member { peer_address, ..first.clone() };
     let answer = ask(&nobody, good).await;
     assert!(matches!(answer, Err(PeerFault::NotDelivered { .. })), "{answer:?}");
+    cluster.shutdown().await;
+}
+
+#[tokio::test]
+async fn a_link_test_outlasts_the_keepalive_timeout_of_other_connections() {
+    let cluster = Loopback::start(Options::default()).await;
+    let stalled = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+    let peer_address = address_of(stalled.local_addr().expect("bound"));
+    let peer = Member { peer_address, ..cluster.node(2).own().clone() };
+    let keepalive = Duration::from_millis(20);
+    let timing = Timing { keepalive, rpc_timeout: WAIT_TIMEOUT, ..Timing::quick() };
+    let transport = grpc::transport(Arc::new(TcpConnector), &timing, &Limits::default());
+    let introduce = async |lane| {
+        let link = transport.link(&peer, lane, cluster.node(1).identity());
+        let request = rpc::Introduce(pb::IntroduceRequest::default());
+        link.call(call(cluster.node(1), &peer), request, WAIT_TIMEOUT).await.unwrap_err()
+    };
+    let keepalive_timeouts = async {
+        for _ in 0..3 {
+            let fault = introduce(Lane::Log).await;
+            assert!(fault.to_string().contains("timed out"), "{fault}");
+        }
+    };
+    tokio::select! {
+        fault = introduce(Lane::LinkTest) => panic!("the link test has given up: {fault}"),
+        () = keepalive_timeouts => {}
+    }
     cluster.shutdown().await;
 }
 

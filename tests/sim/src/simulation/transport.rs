@@ -29,7 +29,7 @@ impl Transport for SimTransport {
         let Self { network, node } = self.clone();
         // Messages on these lanes can arrive twice. A forwarded command cannot, because a second
         // copy would be a second request, and a real connection does not repeat messages.
-        let repeats = lane == Lane::Urgent || lane == Lane::Log;
+        let repeats = matches!(lane, Lane::Urgent | Lane::Log | Lane::LinkTest);
         let to = machine_of(member);
         let connection = network.connection(Host::Node(node), Host::Node(to));
         Arc::new(Link { network, connection, from: node, to, repeats })

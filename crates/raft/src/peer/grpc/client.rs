@@ -64,9 +64,15 @@ const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 
 impl Transport for GrpcTransport {
-    fn link(&self, member: &Member, _: Lane, own: &ClusterIdentity) -> Arc<dyn PeerLink> {
+    fn link(&self, member: &Member, lane: Lane, own: &ClusterIdentity) -> Arc<dyn PeerLink> {
+        let mut transport = self.clone();
+        // A ping waits behind the large message of a link test, which a busy peer reads slowly. The
+        // test has its own timeout, which grows with the measured round trip.
+        if lane == Lane::LinkTest {
+            transport.keepalive = self.rpc_timeout;
+        }
         let handshake = Arc::new(Handshake { listener: member.clone(), cluster: own.clone() });
-        Arc::new(GrpcLink { transport: self.clone(), handshake, connection: Mutex::default() })
+        Arc::new(GrpcLink { transport, handshake, connection: Mutex::default() })
     }
 }
 
@@ -279,6 +285,6 @@ fn status_to_fault(status: &Status) -> PeerFault {
         Some(REJECTED) => PeerFault::Rejected { why },
         Some(MALFORMED) => PeerFault::Malformed { why },
         Some(STOPPING) => PeerFault::Stopping { why },
-        _ => PeerFault::NoAnswer { why: format!("{:?}: {why}", status.code()) },
+        _ => PeerFault::NoAnswer { why: format!("{:?}: {}", status.code(), status_text(status)) },
     }
 }
