@@ -100,8 +100,15 @@ impl World {
             let leader = self.leading_machine();
             self.run_until(true_time() + FAULT_FREE_PERIOD).await?;
             self.observe(true_time(), SimEvent::FaultFree { is_fault_free: false })?;
-            if leader == self.leading_machine() {
-                self.check_clients_found_leader(leader)?;
+            // After a timeout, a client avoids the leader for a few seconds.
+            let deadline = true_time() + FAULT_FREE_PERIOD;
+            while leader == self.leading_machine()
+                && let Err(violation) = self.check_clients_found_leader(leader)
+            {
+                if true_time() >= deadline {
+                    return Err(violation);
+                }
+                self.run_until(true_time() + Duration::from_millis(100)).await?;
             }
         }
         self.progress.is_ending.store(true, Ordering::Relaxed);
