@@ -6,5 +6,5 @@ cd "$(dirname "$0")/.."
 
 # The checksum makes cargo link again when this file changes.
 lookups="deploy/static-lookups.c -DCHECKSUM=$(cksum <deploy/static-lookups.c | cut -d ' ' -f 1) -fPIE -l:libc.a"
-cargo rustc --locked --release --package leasehold --bin leasehold --features postgres \
+cargo rustc --locked --release --package leasehold --bin leasehold \
   --config 'build.build-dir="target"' --target-dir target/static -- -C target-feature=+crt-static -C "link-args=$lookups"

@@ -84,7 +84,7 @@ def cpu_bound_suites(seed):
             },
         ),
         # Uses the same features as the main build, to avoid rebuilding libraries.
-        Suite("tools", f"cargo test --locked --release {TOOLS} --features=leasehold-store/postgres --test '*'", None),
+        Suite("tools", f"cargo test --locked --release {TOOLS} --test '*'", None),
         # Without optimisation, because each of these programs would take minutes to link.
         Suite(
             "tool-units",
@@ -196,7 +196,7 @@ def waiting_suites(seed):
     """The suites with real processes that only wait for states. One of them runs beside the timed suites."""
     chaos = "target/release/leasehold-chaos"
     return [
-        Suite("privileged", "cargo test --locked --workspace --tests -- --ignored", None),
+        Suite("privileged", "cargo test --locked --workspace --tests -- --ignored --skip engines::postgres::", None),
         Suite("book", "pytest tests/e2e/book", None),
         Suite("guides", "pytest tests/e2e/test_guides.py", None),
         Suite("python", "clients/python/test target/release/leasehold", None, needs=WHEEL),
@@ -217,7 +217,7 @@ def waiting_suites(seed):
 def build(suites):
     """Builds the programs of these suites, and installs what the Python suites import."""
     for command in [
-        f"cargo build --locked --release --features=leasehold/postgres --package=leasehold {TOOLS}",
+        f"cargo build --locked --release --package=leasehold {TOOLS}",
         f"test -x {PYTHON} || python3 -m venv target/python",
         f"{PYTHON} -m pip install --quiet --disable-pip-version-check --editable tests",
         *sorted({it for suite in suites for it in ([suite.needs] if isinstance(suite.needs, str) else suite.needs)}),

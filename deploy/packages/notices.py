@@ -17,9 +17,9 @@ def output(command):
     return subprocess.run(command.split(), cwd=ROOT, check=True, stdout=subprocess.PIPE, text=True).stdout
 
 
-tree = output("cargo tree --locked --package=leasehold --features=postgres --edges=normal,no-proc-macro --prefix=none")
+tree = output("cargo tree --locked --package=leasehold --edges=normal,no-proc-macro --prefix=none")
 linked = {tuple(line.split()[:2]) for line in tree.splitlines()}
-packages = json.loads(output("cargo metadata --locked --format-version=1 --features=leasehold/postgres"))["packages"]
+packages = json.loads(output("cargo metadata --locked --format-version=1"))["packages"]
 glibc = []
 print("The leasehold binary contains these libraries.\n")
 # On macOS, the C library is not a part of the binary.

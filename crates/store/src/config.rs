@@ -359,11 +359,11 @@ mod tests {
     }
 
     #[test]
-    fn the_postgresql_engine_requires_a_url_and_the_cargo_feature() {
+    fn the_postgresql_engine_requires_a_url() {
         let said = error_of("engine = 'postgres'");
-        assert!(said.contains("postgres.url") || said.contains("--features postgres"), "{said}");
+        assert!(said.contains("postgres.url"), "{said}");
         let said = error_of("engine = 'postgres'\npostgres.singel = true");
-        assert!(said.contains("singel"), "every build parses the section: {said}");
+        assert!(said.contains("singel"), "{said}");
     }
 
     #[test]
@@ -402,7 +402,7 @@ mod tests {
             format!("engine = '{url}'"),
             format!("'{url}' = 1"),
             format!("postgres.url = '{url}'\npostgres.url = '{url}'"),
-            format!("engine = 'postgres'\npostgres.url = '{url}'"),
+            format!("engine = 'postgres'\npostgres.url = '{url}?sslmode=sure'"),
             format!("grant_keys = '{}'", "s3cret".repeat(10)),
             "postgres.password = 's3cret'".into(),
             "postgres.url = 'host=db password='s3cret''".into(),

@@ -1,6 +1,6 @@
 """Tests the fence and the store against real PostgreSQL servers. Each test has its own servers, so `pytest -n` works.
 
-Needs PostgreSQL 15 or later, PgBouncer, and a binary with the feature `postgres`.
+Needs PostgreSQL 15 or later, and PgBouncer.
 """
 
 import pytest

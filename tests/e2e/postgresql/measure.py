@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """How fast the store is with PostgreSQL, beside the embedded engine and beside plain writes of the same server.
 
-    cargo build --release --features postgres
+    cargo build --release
     (cd tests/comparison && cargo build --release)      # needs protoc, for the client of etcd
     tests/e2e/postgresql/measure.py
 

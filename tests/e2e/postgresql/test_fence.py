@@ -290,13 +290,8 @@ def test_the_recipe_in_python_works(primary, accounts, cluster):
 
 @pytest.fixture(scope="module")
 def rust_programs():
-    """The unit tests of the store and its example `pay`, with the feature `postgres`.
-
-    The libraries of `cargo test --workspace` are reused only if they have the same features. The second package brings these
-    features, and has no library of its own to build. `--workspace` would build the simulator, too.
-    """
-    options = ["--locked", "--message-format=json", "-p", "leasehold-store", "-p", "leasehold-turmoil", "--features=leasehold-store/postgres"]
-    built = run("cargo", "test", "--no-run", "--lib", *options, cwd=ROOT) + run("cargo", "build", "--example=pay", *options, cwd=ROOT)
+    """The unit tests of the store and its example `pay`, from the build of `cargo test --workspace`."""
+    built = run("cargo", "test", "--locked", "--workspace", "--no-run", "--message-format=json", cwd=ROOT)
     return {row["target"]["name"]: row["executable"] for row in json_rows(built) if row.get("executable")}
 
 
@@ -308,8 +303,7 @@ def test_the_recipe_in_rust_works(primary, accounts, cluster, rust_programs):
 
 
 def test_the_engine_agrees_with_the_model(primary, rust_programs):
-    """The same suite as for the embedded engine, and the other unit tests that need the feature."""
-    results = run(
-        rust_programs["leasehold_store"], "postgres::", env=os.environ | {"LEASEHOLD_TEST_POSTGRES": primary.url()}, cwd=ROOT / "crates" / "store"
-    )
+    """The same suite as for the embedded engine."""
+    environment = os.environ | {"LEASEHOLD_TEST_POSTGRES": primary.url()}
+    results = run(rust_programs["leasehold_store"], "--ignored", "engines::postgres::", env=environment, cwd=ROOT / "crates" / "store")
     assert "the_postgresql_engine_matches_the_model ... ok" in results, results

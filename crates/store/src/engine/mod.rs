@@ -7,9 +7,7 @@
 
 mod group;
 pub(crate) mod health;
-#[cfg(feature = "postgres")]
 pub(crate) mod postgres;
-#[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "only PostgreSQL needs retries"))]
 pub(crate) mod queue;
 pub(crate) mod redb;
 
@@ -145,32 +143,5 @@ fn redact<S: serde::Serializer>(_: &Option<String>, serializer: S) -> Result<S::
 impl Debug for PostgresConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "PostgresConfig {{ single: {}, ca: {:?}, .. }}", self.single, self.ca)
-    }
-}
-
-/// A stub for builds without the `postgres` feature.
-#[cfg(not(feature = "postgres"))]
-pub(crate) mod postgres {
-    use leasehold_types::BadField;
-
-    use super::health::Health;
-    use super::{AnyError, Arc, Engine, PostgresConfig};
-
-    pub(crate) fn check(_: &PostgresConfig) -> Result<(), BadField> {
-        Err(feature_missing_error())
-    }
-
-    pub(crate) async fn open(
-        _: &PostgresConfig,
-        _queue_max: usize,
-        _: &Health,
-    ) -> Result<Arc<dyn Engine>, AnyError> {
-        Err(feature_missing_error().into())
-    }
-
-    fn feature_missing_error() -> BadField {
-        let allowed = "\"embedded\", because this program was built without PostgreSQL; the image \
-                       has it, and so has `cargo build --release --features postgres`";
-        BadField::new("engine", "\"postgres\"", allowed)
     }
 }

@@ -107,7 +107,6 @@ async fn nested_prunes_keep_the_highest_floor_and_revision() {
     store.stop().await.expect("closes");
 }
 
-#[cfg(feature = "postgres")]
 mod postgres {
     use super::*;
     use crate::engine::PostgresConfig;
@@ -146,6 +145,7 @@ mod postgres {
     }
 
     #[test]
+    #[ignore = "needs PostgreSQL: tests/run.py postgresql"]
     fn nested_prunes_match_the_model() {
         run(nested_prunes());
     }
@@ -154,6 +154,7 @@ mod postgres {
         #![proptest_config(ProptestConfig::with_cases(60))]
 
         #[test]
+        #[ignore = "needs PostgreSQL: tests/run.py postgresql"]
         fn the_postgresql_engine_matches_the_model(scenario in scenario()) {
             run(scenario);
         }
