@@ -66,7 +66,7 @@ fn every_mutation_refers_to_an_existing_test() {
 }
 
 #[test]
-fn every_mutation_refers_to_a_known_rule() {
+fn every_mutation_refers_to_known_rules_and_breaks_safety_or_security() {
     let numbered = |word: &str, most: u32, rule: &str| {
         rule.strip_prefix(word)
             .and_then(|n| n.parse().ok())
@@ -83,8 +83,10 @@ fn every_mutation_refers_to_a_known_rule() {
         ("security ", 8),
         ("scenario ", 51),
     ];
+    let safety = ["I", "F", "C", "S", "P1", "P2", "P3", "security"];
     for Mutation { name, rules, breaks, .. } in mutations() {
-        assert!(!rules.is_empty(), "{name}");
+        let is_safety = |rule: &String| safety.iter().any(|prefix| rule.starts_with(prefix));
+        assert!(rules.iter().any(is_safety), "{name} names no safety or security rule");
         for rule in rules {
             let is_known = known.iter().any(|(word, most)| numbered(word, *most, &rule));
             assert!(is_known, "{name}: {rule}");
