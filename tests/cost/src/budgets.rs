@@ -11,18 +11,11 @@ use crate::requests::{Measurement, Measurements};
 /// Instructions per command, for each part.
 pub(crate) type Counts = BTreeMap<String, u64>;
 
-/// How far a count may be above its budget, in percent. The cost of `memcpy` differs between CPUs.
-const ABOVE_PERCENT: u64 = 10;
-/// How far a count may be below its budget, in percent. A budget that is too high hides
-/// regressions.
-const BELOW_PERCENT: u64 = 20;
-
 /// The content of `budgets.toml`.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Budgets {
     bytes_per_lease_max: u64,
-    instructions: Counts,
     requests: BTreeMap<String, f64>,
     shapes: Vec<ScalingLimit>,
 }
@@ -42,26 +35,9 @@ impl Budgets {
         budgets.map_err(|error| format!("budgets.toml: {error}").into())
     }
 
-    /// Checks the instruction counts. Returns one message for each violated budget.
+    /// Checks the instruction counts. Returns one message for each violated scaling limit.
     pub(crate) fn check(&self, counts: &Counts) -> Vec<String> {
-        let mut violations = Vec::new();
-        for (part, &count) in counts {
-            let Some(&budget) = self.instructions.get(part) else {
-                violations.push(format!("{part} has no budget; it costs {count}"));
-                continue;
-            };
-            if count * 100 > budget * (100 + ABOVE_PERCENT) {
-                violations.push(format!("{part} costs {count}, its budget is {budget}"));
-            }
-            if count * 100 < budget * (100 - BELOW_PERCENT) {
-                violations.push(format!("{part} costs {count}; lower its budget of {budget}"));
-            }
-        }
-        for part in self.instructions.keys().filter(|part| !counts.contains_key(*part)) {
-            violations.push(format!("{part} has a budget and was not counted"));
-        }
-        violations.extend(self.shapes.iter().filter_map(|limit| limit.violation(counts)));
-        violations
+        self.shapes.iter().filter_map(|limit| limit.violation(counts)).collect()
     }
 
     /// Checks the costs of whole requests. Returns one message for each violated budget.
@@ -113,7 +89,6 @@ mod tests {
     fn budgets() -> Budgets {
         Budgets {
             bytes_per_lease_max: 300,
-            instructions: counts(&[("a", 1_000), ("b", 100)]),
             requests: [("r".to_owned(), 2.0)].into(),
             shapes: vec![ScalingLimit { large: "a".into(), small: "b".into(), ratio_max: 10.5 }],
         }
@@ -121,34 +96,6 @@ mod tests {
 
     fn counts(list: &[(&str, u64)]) -> Counts {
         list.iter().map(|(part, count)| ((*part).to_owned(), *count)).collect()
-    }
-
-    #[test]
-    fn a_count_within_its_budget_passes() {
-        assert_eq!(budgets().check(&counts(&[("a", 1_100), ("b", 105)])), [""; 0]);
-        assert_eq!(budgets().check(&counts(&[("a", 850), ("b", 81)])), [""; 0]);
-    }
-
-    #[test]
-    fn a_count_above_or_far_below_its_budget_fails() {
-        let violations = budgets().check(&counts(&[("a", 799), ("b", 111)]));
-        assert_eq!(
-            violations,
-            ["a costs 799; lower its budget of 1000", "b costs 111, its budget is 100"]
-        );
-    }
-
-    #[test]
-    fn missing_and_unused_budgets_fail() {
-        let violations = budgets().check(&counts(&[("a", 1_000), ("c", 7)]));
-        assert_eq!(
-            violations,
-            [
-                "c has no budget; it costs 7",
-                "b has a budget and was not counted",
-                "a and b have a scaling limit but were not both counted",
-            ]
-        );
     }
 
     #[test]
@@ -174,7 +121,10 @@ mod tests {
     }
 
     #[test]
-    fn a_scaling_limit_applies_even_within_the_budgets() {
+    fn a_ratio_above_its_scaling_limit_or_without_counts_fails() {
+        assert_eq!(budgets().check(&counts(&[("a", 1_050), ("b", 100)])), [""; 0]);
+        let violations = budgets().check(&counts(&[("a", 1_050)]));
+        assert_eq!(violations, ["a and b have a scaling limit but were not both counted"]);
         let violations = budgets().check(&counts(&[("a", 1_050), ("b", 95)]));
         assert_eq!(violations, ["a costs 1050, more than 10.5 times b with 95"]);
     }
@@ -183,9 +133,9 @@ mod tests {
     fn the_committed_budgets_parse_and_refer_to_existing_components() {
         let budgets = Budgets::committed().expect("they are read");
         let known: Vec<&str> = crate::parts::ALL.iter().map(|part| part.name).collect();
-        let mut named: Vec<&str> = budgets.instructions.keys().map(String::as_str).collect();
-        named.extend(budgets.shapes.iter().flat_map(|limit| [&*limit.large, &*limit.small]));
+        let named: Vec<&str> =
+            budgets.shapes.iter().flat_map(|limit| [&*limit.large, &*limit.small]).collect();
         named.iter().for_each(|name| assert!(known.contains(name), "{name} is not a known part"));
-        known.iter().for_each(|name| assert!(named.contains(name), "{name} has no budget"));
+        known.iter().for_each(|name| assert!(named.contains(name), "{name} has no limit"));
     }
 }

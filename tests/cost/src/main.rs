@@ -1,4 +1,4 @@
-//! `leasehold-cost`: counts the instructions of one command in each part of a node, and the cost
+//! `leasehold-cost`: measures how the cost of a command grows with the state, and the cost
 //! of a whole request in a real node ([`requests`]). Compares them with the committed budgets.
 //!
 //! Times on a shared machine vary too much for a useful limit. The number of instructions, counted
@@ -39,7 +39,7 @@ struct Options {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Compares the instructions of all parts, the cost of whole requests and the memory of a lease
+    /// Compares the ratios between parts, the cost of whole requests and the memory of a lease
     /// with their budgets. Needs valgrind and strace.
     Check,
     /// Measures the memory of a live lease, without comparing it with the budget.

@@ -1,26 +1,17 @@
-//! Microbenchmarks ("parts"), one for each stage of a command in a node.
+//! Microbenchmarks ("parts"), in pairs: the same commands on a small and on a large state.
 
 use std::hint::black_box;
-use std::sync::Arc;
 
-use leasehold_api::pb::lease::v1 as pb;
-use leasehold_api::{acquire_from_wire, claim_from_answer, duration_from_ms};
-use leasehold_core::{
-    Acquire, Answer, Batch, Command, DataVersion, LeaseState, Renew, Settings, decode_outcomes,
-    encode_outcomes,
-};
-use leasehold_disk::{DiskId, MachineDisk, RecordRef, RecordStream, StreamOptions};
-use leasehold_fence::Mark;
+use leasehold_core::{Acquire, Command, LeaseState, Renew, Settings};
 use leasehold_types::{
     Caller, FencingToken, Holder, LeaseKind, LeaseTime, LeaseTtl, RequestId, ResourceName,
     SlotCount, WaitLimit,
 };
-use prost::Message;
 
 /// Number of commands in a batch, as in the log entries of a busy leader.
 const BATCH: u64 = 64;
 
-/// A microbenchmark for one step of a command.
+/// A microbenchmark of the state machine.
 pub(crate) struct Microbenchmark {
     pub(crate) name: &'static str,
     /// Describes the measured operation.
@@ -30,12 +21,8 @@ pub(crate) struct Microbenchmark {
     work: fn(u32, &dyn Fn()),
 }
 
-/// All microbenchmarks, in the order of the stages that they measure.
+/// All microbenchmarks.
 pub(crate) const ALL: &[Microbenchmark] = &[
-    part("session-decode", "an acquire read from its message and checked", 2_000, session_decode),
-    part("batch-encode", "a command written into a log entry", 64 * 40, batch_encode),
-    part("log-append", "an append of a 4 KiB record group", 200, log_append),
-    part("batch-decode", "a command read from a log entry", 64 * 40, batch_decode),
     part(
         "apply-pair-at-1000",
         "an acquire and a release among 1,000 leases",
@@ -93,9 +80,6 @@ pub(crate) const ALL: &[Microbenchmark] = &[
             hand_over(SlotCount::new(10_000).ok(), 10, times, begin);
         },
     ),
-    part("outcomes", "an outcome encoded and decoded", 64 * 40, outcomes),
-    part("session-encode", "an acquire response encoded", 2_000, session_encode),
-    part("admit", "a write checked against the high-water mark", 20_000, admit),
 ];
 
 const fn part(
@@ -250,97 +234,4 @@ fn hand_over(slots: Option<SlotCount>, waiters: u64, times: u32, begin: &dyn Fn(
     apply_all(&mut state, &turns);
     assert_eq!(state.claims_len() as u64, claims);
     std::mem::forget(state);
-}
-
-fn batch_of_acquires() -> Batch {
-    let commands = (0..BATCH).map(|number| Command::Acquire(acquire(number))).collect();
-    Batch { version: DataVersion::NEWEST, at: LeaseTime(1), commands }
-}
-
-fn batch_encode(times: u32, begin: &dyn Fn()) {
-    let batch = batch_of_acquires();
-    begin();
-    for _ in 0..u64::from(times) / BATCH {
-        black_box(black_box(&batch).encode());
-    }
-}
-
-fn batch_decode(times: u32, begin: &dyn Fn()) {
-    let bytes = batch_of_acquires().encode();
-    begin();
-    for _ in 0..u64::from(times) / BATCH {
-        black_box(Batch::decode(black_box(&bytes)).expect("the encoding round-trips"));
-    }
-}
-
-fn outcomes(times: u32, begin: &dyn Fn()) {
-    let applied = state_with(0).apply(LeaseTime(1), &batch_of_acquires().commands);
-    begin();
-    for _ in 0..u64::from(times) / BATCH {
-        let bytes = encode_outcomes(DataVersion::NEWEST, black_box(&applied.outcomes));
-        black_box(decode_outcomes(&bytes).expect("the encoding round-trips"));
-    }
-}
-
-fn log_append(times: u32, begin: &dyn Fn()) {
-    let directory = tempfile::tempdir().expect("a directory");
-    let disk = Arc::new(MachineDisk::open(directory.path()).expect("an empty directory"));
-    let options = StreamOptions::new(DiskId([7; 16]));
-    let (mut stream, ..) = RecordStream::open(disk, options).expect("an empty disk");
-    let payload = vec![7; 4 << 10];
-    begin();
-    for _ in 0..times {
-        let group = [RecordRef { kind: 1, payload: black_box(&payload) }];
-        black_box(stream.append_group(&group, Vec::new, false).is_ok());
-    }
-}
-
-fn session_decode(times: u32, begin: &dyn Fn()) {
-    let claim = acquire(7);
-    let asked = pb::AcquireRequest {
-        resource: claim.resource.to_string(),
-        holder: claim.holder.to_string(),
-        request_id: claim.request.as_bytes().to_vec().into(),
-        ttl: Some(duration_from_ms(claim.ttl.as_ms())),
-        wait: None,
-        ..Default::default()
-    };
-    let command = Some(pb::session_request::Command::Acquire(Box::new(asked)));
-    let message = pb::SessionRequest { attempt: 7, command };
-    let bytes = message.encode_to_vec();
-    begin();
-    for _ in 0..times {
-        let message =
-            pb::SessionRequest::decode(black_box(&*bytes)).expect("the encoding round-trips");
-        let Some(pb::session_request::Command::Acquire(raw)) = message.command else {
-            unreachable!("the encoding round-trips")
-        };
-        black_box(acquire_from_wire(*raw, Caller::NODE).is_ok());
-    }
-}
-
-fn session_encode(times: u32, begin: &dyn Fn()) {
-    let applied = state_with(0).apply(LeaseTime(1), &[Command::Acquire(acquire(7))]);
-    let outcome = &applied.outcomes[0];
-    let Answer::Claim(claim) = &outcome.answer else { unreachable!("it was free") };
-    begin();
-    for _ in 0..times {
-        let claim = Some(claim_from_answer(black_box(claim)));
-        let acquired = pb::SessionAcquired { claim, revision: outcome.revision.0 };
-        let message = Some(pb::session_response::Message::Acquired(acquired));
-        black_box(pb::SessionResponse { attempt: 7, message }.encode_to_vec());
-    }
-}
-
-fn admit(times: u32, begin: &dyn Fn()) {
-    let token = token(7);
-    let mut mark = Mark::NONE;
-    begin();
-    for sequence in 1..=u64::from(times) {
-        if let Ok(leasehold_fence::Admission::Accept(next)) = black_box(mark).admit(token, sequence)
-        {
-            mark = next;
-        }
-    }
-    assert_eq!(mark.to_parts(), (7, u64::from(times)));
 }
