@@ -38,7 +38,6 @@ PORTABLE = (
 )
 # The unit tests are built before the first suite, because a build at idle priority would block other suites on cargo's lock for minutes.
 UNITS = "cargo test --locked --workspace --lib --bins --no-run"
-TURMOIL = "cargo test --locked --workspace --test turmoil"
 os.environ["PATH"] = f"{ROOT}/target/python/bin:{ROOT}/target/go/bin:{os.environ['PATH']}"
 
 
@@ -92,8 +91,6 @@ def cpu_bound_suites(seed):
             f"{UNITS} 2>&1 | tee -a /dev/stderr | grep -oE 'target/debug/deps/leasehold_(sim|model|chaos|attack|cost)-[0-9a-f]+' | xargs -n1 env",
             needs=UNITS,
         ),
-        # This suite needs the test clock of tokio, which the debug build has and the release build must not have.
-        Suite("turmoil", TURMOIL, None, needs=f"{TURMOIL} --no-run"),
         Suite("platforms", "tests/platforms", "tests/platforms --long"),
         Suite(
             "damage",

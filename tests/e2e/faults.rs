@@ -98,6 +98,25 @@ async fn a_single_node_keeps_its_leases_across_restarts() {
     assert!(next.token > lease.token);
 }
 
+#[test]
+fn a_waiting_call_leaves_the_queue_if_its_client_answers_no_pings() {
+    let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let (observer, waiter) = (runtime(), runtime());
+    let cluster = observer.block_on(stable_cluster(1));
+    observer.block_on(cluster.acquire(acquire("r", "ann", TTL))).unwrap();
+    let has_waiters = async |count| {
+        let answer = cluster.lease_client(0).get(pb::GetRequest { resource: "r".into() }).await;
+        (answer.ok()?.into_inner().state?.queue_length == count).then_some(())
+    };
+    waiter.block_on(async {
+        let mut client = cluster.lease_client(0);
+        tokio::spawn(async move { client.acquire(acquire_waiting("r", "bob", TTL, TTL)).await });
+        eventually("the waiter to queue", async || has_waiters(1).await).await;
+    });
+    // The waiter's runtime is now frozen. The node renews the claim while the connection is open.
+    observer.block_on(eventually("an empty queue", async || has_waiters(0).await));
+}
+
 #[tokio::test]
 async fn a_paused_leader_is_replaced_and_renews_no_expired_lease_when_it_resumes() {
     let cluster = Cluster::start(3).await;

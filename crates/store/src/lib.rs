@@ -47,5 +47,5 @@ pub use fault::StorageFault;
 pub use grpc::store_service;
 pub use offline::{restore, verify};
 pub use rules::{Entry, Page, WriteResult};
-pub use serve::{DRAIN_TIMEOUT, ServeError, Server, serve, serve_on};
+pub use serve::{DRAIN_TIMEOUT, ServeError, Server, serve};
 pub use store::Store;

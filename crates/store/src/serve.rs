@@ -80,20 +80,6 @@ pub async fn serve(
     Server::bind(config).await?.run(shutdown).await
 }
 
-/// As [`serve()`], but on connections that a simulator provides. The configured address is not
-/// bound.
-pub async fn serve_on(
-    config: Config,
-    execution: Execution,
-    incoming: Incoming,
-    shutdown: impl Future<Output = ()> + Send,
-) -> Result<(), ServeError> {
-    let (address, protection) = (config.listen, protection_of(&config)?);
-    let monitor = monitor_of(&config);
-    let store = open(config, execution).await?;
-    Server { store, address, incoming, protection, monitor }.run(shutdown).await
-}
-
 fn protection_of(config: &Config) -> Result<Protection, LoadError> {
     let accepts_plain_text = config.tls.is_open(config.listen);
     Protection::load(config.access.as_deref(), config.grant_keys.as_deref(), accepts_plain_text)
@@ -103,7 +89,7 @@ fn monitor_of(config: &Config) -> Arc<Monitor> {
     Monitor::new(DaemonKind::Store, config.monitor.prefixes.clone(), Arc::new(MachineClock))
 }
 
-async fn open(config: Config, execution: Execution) -> Result<Store, ServeError> {
+async fn open(config: Config) -> Result<Store, ServeError> {
     if let EngineConfig::Postgres(database) = &config.engine {
         let store = Store::connect(database, &config).await.map_err(ServeError::Open)?;
         let own = store.engine.probe(Source::NODE, false).await;
@@ -115,7 +101,7 @@ async fn open(config: Config, execution: Execution) -> Result<Store, ServeError>
             _ => Ok(store),
         };
     }
-    let opened = execution.clone().run(move || Store::open(&config, execution)).await;
+    let opened = Execution::Threads.run(move || Store::open(&config, Execution::Threads)).await;
     opened.map_err(|_| ServeError::Panicked)?.map_err(|error| match error {
         OpenError::WrongCluster { .. } => ServeError::BadConfig(error),
         error => ServeError::Open(error.into()),
@@ -140,7 +126,7 @@ impl Server {
         let (address, monitor) = (config.listen, monitor_of(&config));
         let has_directory = config.engine == EngineConfig::Embedded;
         monitor.start(&config.monitor, has_directory.then(|| config.data_dir.clone()))?;
-        let store = open(config, Execution::Threads).await?;
+        let store = open(config).await?;
         match listen("listen", address, tls).await {
             Ok((address, incoming)) => Ok(Self { store, address, incoming, protection, monitor }),
             Err(error) => {

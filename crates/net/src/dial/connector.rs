@@ -269,3 +269,36 @@ impl Connector for TlsConnector {
         self.tls.config.get().certificates.clone()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpListener;
+    use tokio::time::timeout;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_channel_closes_a_connection_that_answers_no_pings_and_reconnects() {
+        const TIMEOUT: Duration = Duration::from_secs(60);
+        let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = Address::new("server", &server.local_addr().unwrap().to_string()).unwrap();
+        let keepalive = Duration::from_millis(20);
+        let channel = TcpConnector.connect_lazily(endpoint(&address, TIMEOUT, keepalive));
+        let mut silent_connections = Vec::new();
+        let calls = async {
+            loop {
+                let call = channel.clone().oneshot(http::Request::new(Body::empty()));
+                call.await.expect_err("the server sends nothing");
+            }
+        };
+        let reconnects = async {
+            while silent_connections.len() < 3 {
+                silent_connections.push(server.accept().await.unwrap());
+            }
+        };
+        tokio::select! {
+            () = calls => {}
+            outcome = timeout(TIMEOUT, reconnects) => outcome.expect("the channel reconnects"),
+        }
+    }
+}
