@@ -1,11 +1,13 @@
 #!/usr/bin/env python3
 """Builds and runs the slow suites. tests/README.md says what each of them proves.
 
-    tests/run.py                       what .ci/run runs
-    tests/run.py simulation model      only these suites
-    tests/run.py timed                 only one group: cpu-bound, measuring, timed or waiting
-    tests/run.py --build               only builds the release binaries that they share
+    tests/run.py                       the suites of the gate, with debug builds
+    tests/run.py --full                more suites, with release builds
     tests/run.py --long                with new seeds and longer runs, for an unattended machine
+    tests/run.py simulation model      only these suites; one that is not in the gate implies --full
+    tests/run.py --full timed          only one group: cpu-bound, measuring, timed or waiting
+
+It installs the tools of the chosen suites with tests/install. LEASEHOLD_BINARY selects another binary to test.
 
 Each suite is a command with an exit status. Most also write counters, and this script fails if these are
 too small, because a run in which nothing happened is always clean. The logs are in target/suites.
@@ -25,10 +27,11 @@ import time
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 LOGS = ROOT / "target" / "suites"
-PYTHON = "target/python/bin/python"
 TOOLS = " ".join(f"--package=leasehold-{tool}" for tool in ["sim", "model", "chaos", "attack", "cost"])
 LINES_AFTER_FAILURE = 80
+# With an example, cargo enables the features of `cargo test --workspace`, and reuses its libraries.
 RUST_DRIVER = "cargo build --locked --workspace --example conformance-driver"
+BUILDS = {"debug": RUST_DRIVER, "release": f"cargo build --locked --release --package=leasehold {TOOLS}"}
 GO_DRIVER = "cd clients/go && CGO_ENABLED=1 CC=gcc GOFLAGS=-race go build -o ../../target/go-driver ./internal/driver"
 WHEEL = "clients/python/test build"
 # This build reuses the libraries of the quick tests, and does not overwrite their binary.
@@ -37,76 +40,99 @@ PORTABLE = (
     """--config 'build.build-dir="target"' --target-dir target/portable"""
 )
 # The unit tests are built before the first suite, because a build at idle priority would block other suites on cargo's lock for minutes.
-UNITS = "cargo test --locked --workspace --lib --bins --no-run"
+UNITS = "cargo test --locked --workspace --lib --bins --no-run --config=profile.dev.package.leasehold-sim.opt-level=0"
+PUBLISH = "cargo publish --locked --workspace --dry-run --allow-dirty --target-dir target/publish"
+MUTATOR, MUTATE = f"{BUILDS['debug']} --bin=leasehold-mutations", "target/debug/leasehold-mutations run"
+# From crates that build quickly.
+TEN_MUTATIONS = [
+    "client-a-late-proof-revives-a-lost-lease",
+    "client-pushed-grant-is-believed",
+    "client-ttl-counted-from-the-response",
+    "core-ended-ids-are-not-remembered",
+    "core-last-come-first-served",
+    "core-tokens-start-again",
+    "disk-failed-sync-is-tried-again",
+    "disk-groups-are-not-synced",
+    "fence-floor-ignored",
+    "fence-smaller-token-admitted",
+]
 os.environ["PATH"] = f"{ROOT}/target/python/bin:{ROOT}/target/go/bin:{os.environ['PATH']}"
 
 
 @dataclasses.dataclass
 class Suite:
-    """A shell command for each profile, minimums for some of its counters, and the commands that build its programs.
+    """A shell command for each profile, minimums for some of its counters, and its prerequisites.
 
     With minimums, `--json FILE` is added at the end of the command, or instead of JSON.
     """
 
     name: str
-    ci: str | None
-    long: str | None
+    command: str | None = None  # for --full, and with `gate` also for the gate
+    long: str | None = None
     minimums: dict = dataclasses.field(default_factory=dict)
-    needs: str | tuple = "true"
+    gate: bool = False
+    tools: str = ""  # arguments of tests/install
+    binaries: str = "leasehold"  # of the workspace
+    needs: tuple = ()  # commands that build other programs
 
 
-def cpu_bound_suites(seed):
+def cpu_bound_suites(seed, profile):
     """The suites whose results do not depend on time. They get the CPU time that the others leave idle."""
-    sim, model = "target/release/leasehold-sim", "target/release/leasehold-model"
+    model = "target/release/leasehold-model"
+    sweep, replays = (40, 3) if profile == "debug" else (120, 10)
 
     def seeds(count):
         return f"--seeds {seed}..{seed + count}"
 
+    def sim(name, command, long, minimums, gate=False):
+        commands = [it and f"target/{profile}/leasehold-sim {it}" for it in (command, long)]
+        return Suite(name, *commands, minimums, gate, binaries="leasehold-sim")
+
+    per_120_seeds = {
+        "simulated_hours": 2,
+        "grants": 5_000,
+        "expiries": 500,
+        "stale_refused": 50,
+        "marks_pruned": 500,
+        "duplicates_answered": 50,
+        "leader_changes": 500,
+        "snapshots_installed": 50,
+        "torn_tails_cut": 5,
+        "denials_on_open_streams": 1_000,
+        "bad_proofs_refused": 1_000,
+    }
+    # A third of the seeds must reach a fifth of each count, because rare events are not spread evenly.
+    per_sweep = {"seeds": sweep} | {counter: least / 5 if profile == "debug" else least for counter, least in per_120_seeds.items()}
     return [
-        Suite(
-            "simulation",
-            f"{sim} sweep --seeds 0..120",
-            f"{sim} sweep {seeds(2_000)}",
-            {
-                "seeds": 120,
-                "simulated_hours": 2,
-                "grants": 5_000,
-                "expiries": 500,
-                "stale_refused": 50,
-                "marks_pruned": 500,
-                "duplicates_answered": 50,
-                "leader_changes": 500,
-                "snapshots_installed": 50,
-                "torn_tails_cut": 5,
-                "denials_on_open_streams": 1_000,
-                "bad_proofs_refused": 1_000,
-            },
-        ),
+        sim("simulation", f"sweep --seeds 0..{sweep}", f"sweep {seeds(2_000)}", per_sweep, gate=True),
+        sim("slow-scenarios", "sweep --slow --seeds 0..50", f"sweep --slow {seeds(500)}", {"seeds": 50}, gate=True),
+        sim("replay", f"meta --seeds 0..{replays}", f"meta {seeds(50)}", {"replayed_seeds": replays}, gate=True),
+        sim("damage", "damage --depth sample", f"damage --seed {seed}", {"corruptions": 2_000, "power_cuts": 300, "planted_bugs_noticed": 7}),
+        sim("sim-load", None, "load", {"load_tests": 7}),
+        sim("sim-mutations", "mutations --seeds 0..300", None, {"planted_bugs_noticed": 30}),
         # Uses the same features as the main build, to avoid rebuilding libraries.
-        Suite("tools", f"cargo test --locked --release {TOOLS} --test '*'", None),
+        Suite("tools", f"cargo test --locked --release {TOOLS} --test '*'"),
         # Without optimisation, because each of these programs would take minutes to link.
         Suite(
             "tool-units",
-            None,
             f"{UNITS} 2>&1 | tee -a /dev/stderr | grep -oE 'target/debug/deps/leasehold_(sim|model|chaos|attack|cost)-[0-9a-f]+' | xargs -n1 env",
-            needs=UNITS,
+            binaries="",
+            needs=(UNITS,),
         ),
-        Suite("platforms", "tests/platforms", "tests/platforms --long"),
+        Suite("platforms", "tests/platforms", "tests/platforms --long", tools="go", binaries=""),
+        Suite("model", f"{model} check try members-shrink members-copies", f"{model} check", {"model_states": 750_000}, binaries="leasehold-model"),
+        Suite("model-mutations", f"{model} mutants", None, {"planted_bugs_noticed": 54}, binaries="leasehold-model"),
+        Suite("python-lint", "clients/python/test lint", binaries=""),
         Suite(
-            "damage",
-            f"{sim} damage --depth sample",
-            f"{sim} damage --seed {seed}",
-            {"corruptions": 2_000, "power_cuts": 300, "planted_bugs_noticed": 7},
+            "ten-mutations",
+            f"{MUTATE} --test-seconds 1800 {' '.join(TEN_MUTATIONS)}",
+            None,
+            {"planted_bugs_noticed": 10},
+            binaries="",
+            needs=(MUTATOR,),
         ),
-        Suite("sim-load", None, f"{sim} load", {"load_tests": 7}),
-        Suite("slow-scenarios", f"{sim} sweep --slow --seeds 0..50", f"{sim} sweep --slow {seeds(500)}", {"seeds": 50}),
-        Suite("replay", f"{sim} meta --seeds 0..10", f"{sim} meta {seeds(50)}", {"replayed_seeds": 10}),
-        Suite("model", f"{model} check try members-shrink members-copies", f"{model} check", {"model_states": 750_000}),
-        Suite("sim-mutations", None, f"{sim} mutations --seeds 0..300", {"planted_bugs_noticed": 30}),
-        Suite("model-mutations", f"{model} mutants", None, {"planted_bugs_noticed": 54}),
-        Suite("python-lint", None, "clients/python/test lint"),
-        Suite("all-seeds", None, "ALL_SEEDS=1 cargo test --locked --package=leasehold-raft --test all"),
-        Suite("publish", None, "cargo publish --locked --workspace --dry-run --allow-dirty --target-dir target/lints"),
+        Suite("all-seeds", None, "ALL_SEEDS=1 cargo test --locked --package=leasehold-raft --test all", binaries=""),
+        Suite("publish", f"{PUBLISH} --no-verify", PUBLISH, binaries=""),
         # libFuzzer writes new inputs to its first directory, so the tracked corpus stays unchanged.
         Suite(
             "fuzz",
@@ -119,7 +145,8 @@ def cpu_bound_suites(seed):
                   $name target/fuzz/$name tests/fuzz/*/$name -- -max_total_time=45 -max_len=4096 -timeout=60 -rss_limit_mb=1024 \
                   $(find tests/fuzz/dictionaries -name $name.dict -printf -dict=%p)
               done""",
-            needs="cargo install --locked --debug --root target/cargo-fuzz cargo-fuzz --version 0.13.2",
+            binaries="",
+            needs=("cargo install --locked --debug --root target/cargo-fuzz cargo-fuzz --version 0.13.2",),
         ),
     ]
 
@@ -129,35 +156,43 @@ def measuring_suites():
     # In its own network namespace. With Docker or a firewall, the floods would fill the host's conntrack table, which drops packets.
     attack = """unshare --net sh -c 'ip link set lo up && exec "$0" "$@"' target/release/leasehold-attack"""
     return [
-        Suite("attack", f"{attack} run --profile ci", f"{attack} run --profile long", {"attacks": 17, "honest_grants": 20_000}),
+        Suite(
+            "attack",
+            f"{attack} run --profile ci",
+            f"{attack} run --profile long",
+            {"attacks": 17, "honest_grants": 20_000},
+            tools="ip",
+            binaries="leasehold leasehold-attack",
+        ),
         # At idle priority, this suite's node could exceed its startup timeout.
-        Suite("cost", "target/release/leasehold-cost check", None),
-        Suite("memory", "pytest tests/e2e/test_memory.py", None),
-        Suite("log-burst", None, "tests/e2e/log-burst"),
-        Suite("benchmarks", None, "tests/comparison/brief", needs=WHEEL),
+        Suite("cost", "target/release/leasehold-cost check", tools="valgrind strace", binaries="leasehold leasehold-cost"),
+        Suite("memory", "pytest tests/e2e/test_memory.py"),
+        Suite("log-burst", None, "tests/e2e/log-burst", binaries=""),
+        Suite("benchmarks", None, "tests/comparison/brief", tools="go ip postgresql", binaries="leasehold leasehold-sim", needs=(WHEEL,)),
     ]
+
+
+def chaos(name, command, long, minimums):
+    commands = [it and f"target/release/leasehold-chaos {it}" for it in (command, long)]
+    return Suite(name, *commands, minimums, tools="ip nft strace", binaries="leasehold leasehold-chaos")
 
 
 def timed_suites(seed):
     """The suites that check timeouts. They run one at a time."""
-    chaos = "target/release/leasehold-chaos"
 
-    def conformance(name, driver, needs):
-        return Suite(
-            f"conformance-{name}",
-            f"tests/conformance/run.py JSON -- {driver}",
-            None,
-            {"scenarios": 46, "leases": 11_000, "rival_attempts": 200},
-            needs,
-        )
+    def conformance(name, driver, build, tools=""):
+        minimums = {"scenarios": 46, "leases": 11_000, "rival_attempts": 200}
+        return Suite(f"conformance-{name}", f"tests/conformance/run.py JSON -- {driver}", None, minimums, gate=True, tools=tools, needs=(build,))
 
+    # `grep` fails unless both filters match a test.
+    sequences = "cargo test --locked --workspace --test all -- procedures:: elections:: | tee -a /dev/stderr | grep -c 'ok. [1-9]' | grep -x 2"
     drivers = "target/python-client/bin/python clients/python/tests/drivers"
     shards = (
         f"tests/conformance/shards.py target/debug/examples/conformance-driver target/go-driver '{drivers}/blocking.py' '{drivers}/asynchronous.py'"
     )
     return [
         conformance("rust", "target/debug/examples/conformance-driver", RUST_DRIVER),
-        conformance("go", "target/go-driver", GO_DRIVER),
+        conformance("go", "target/go-driver", GO_DRIVER, "go"),
         conformance("python", f"{drivers}/blocking.py", WHEEL),
         conformance("asyncio", f"{drivers}/asynchronous.py", WHEEL),
         Suite(
@@ -165,62 +200,119 @@ def timed_suites(seed):
             f"TMPDIR=/dev/shm {shards} --work count",
             f"{shards} --shards 1024 --workers 20 --ttl 10000",
             {"moves": 50},
-            (RUST_DRIVER, GO_DRIVER, WHEEL),
+            tools="go",
+            needs=(RUST_DRIVER, GO_DRIVER, WHEEL),
         ),
-        Suite("conformance-mutations", None, "tests/conformance/mutations.py", {"planted_bugs_noticed": 43}, GO_DRIVER),
+        Suite("conformance-mutations", "tests/conformance/mutations.py", None, {"planted_bugs_noticed": 43}, tools="go", needs=(GO_DRIVER,)),
         # As on a Mac, `sh` is bash. `grep` fails if the filters match no tests.
         Suite(
             "portable",
             f'PATH="$PWD/target/portable:$PATH" {PORTABLE} -- lock:: watchdog:: signals:: jobs:: kinds:: recipes:: '
             "daemons:: demo:: command::dev | tee -a /dev/stderr | grep -E 'ok. [1-9][0-9]+ passed'",
-            None,
-            needs=f"{PORTABLE} --no-run && ln -sf /bin/bash target/portable/sh",
+            tools="ps",
+            binaries="",
+            needs=(f"{PORTABLE} --no-run && ln -sf /bin/bash target/portable/sh",),
         ),
-        Suite(
+        chaos(
             "chaos",
-            f"{chaos} run --profile ci",
-            f"{chaos} run --profile long --seed {seed}",
+            "run --profile ci",
+            f"run --profile long --seed {seed}",
             {"sigkills": 100, "pauses": 30, "partitions": 20, "acknowledged_increments": 500, "shared_leases": 30, "slots": 30, "lock_delays": 10},
         ),
-        Suite("failed-syncs", f"{chaos} eio", None, {"failed_syncs": 10}),
-        Suite("kubernetes", "tests/e2e/kubernetes/run.py", "tests/e2e/kubernetes/run.py --long", needs="deploy/build-image.sh"),
-        Suite("increments", None, f"{chaos} run --profile increments --minutes 10", {"acknowledged_increments": 200_000, "sigkills": 80}),
-        Suite("mutations", None, "cargo run --locked --package=leasehold-mutations -- run --all", {"planted_bugs_noticed": 150}),
+        Suite(
+            "sequences", f"PROPTEST_RNG_SEED=1 PROPTEST_CASES=10 {sequences}", f"PROPTEST_RNG_SEED={seed} PROPTEST_CASES=100 {sequences}", binaries=""
+        ),
+        chaos("failed-syncs", "eio", None, {"failed_syncs": 10}),
+        Suite(
+            "kubernetes",
+            "tests/e2e/kubernetes/run.py",
+            "tests/e2e/kubernetes/run.py --long",
+            tools="docker kubernetes ip nft openssl postgresql prometheus",
+            needs=("deploy/build-image.sh",),
+        ),
+        chaos("increments", None, "run --profile increments --minutes 10", {"acknowledged_increments": 200_000, "sigkills": 80}),
+        Suite("mutations", None, f"{MUTATE} --all", {"planted_bugs_noticed": 150}, binaries="", needs=(MUTATOR,)),
     ]
 
 
 def waiting_suites(seed):
-    """The suites with real processes that only wait for states. One of them runs beside the timed suites."""
-    chaos = "target/release/leasehold-chaos"
+    """The suites with real processes that only wait for states. With release builds, one of them runs beside the timed suites."""
+    files = "pytest tests/e2e/fenced_files -n 2 --dist loadscope"
     return [
-        Suite("privileged", "cargo test --locked --workspace --tests -- --ignored --skip engines::postgres::", None),
-        Suite("book", "pytest tests/e2e/book", None),
-        Suite("guides", "pytest tests/e2e/test_guides.py", None),
-        Suite("python", "clients/python/test target/release/leasehold", None, needs=WHEEL),
-        Suite("go", "clients/go/test target/release/leasehold", None, needs=GO_DRIVER),
-        Suite("monitoring", "pytest tests/e2e/monitoring", None),
-        Suite("power-cuts", f"{chaos} power", f"{chaos} power --seed {seed}", {"power_cuts": 100, "controls_that_lost_something": 2}),
-        Suite("compose", "pytest tests/e2e/test_compose.py", None, needs="deploy/build-image.sh"),
-        Suite("packages", "pytest tests/e2e/packages", None, needs="deploy/release"),
-        Suite("web-ui", "pytest tests/e2e/web_ui", None),
+        Suite("privileged", "cargo test --locked --workspace --tests -- --ignored --skip engines::postgres::", binaries=""),
+        Suite("demo", '"$LEASEHOLD_BINARY" demo'),
+        Suite("book", "pytest tests/e2e/book", gate=True, tools="mdbook"),
+        Suite("guides", "pytest tests/e2e/test_guides.py", tools="curl jq node openssl"),
+        Suite("python", 'clients/python/test "$LEASEHOLD_BINARY"', gate=True, tools="postgresql", needs=(WHEEL,)),
+        Suite("go", 'clients/go/test "$LEASEHOLD_BINARY"', gate=True, tools="go", needs=(GO_DRIVER,)),
+        Suite("monitoring", "pytest tests/e2e/monitoring", tools="prometheus"),
+        chaos("power-cuts", "power", f"power --seed {seed}", {"power_cuts": 100, "controls_that_lost_something": 2}),
+        Suite("compose", "pytest tests/e2e/test_compose.py", tools="docker compose", needs=("deploy/build-image.sh",)),
+        Suite("packages", "pytest tests/e2e/packages", tools="curl docker go helm ip jq mandoc openssl rpm systemd", needs=("deploy/release",)),
+        Suite("web-ui", "pytest tests/e2e/web_ui", tools="chromium ip"),
         # In parallel, because many of its tests wait for a timeout of the store.
-        Suite("postgresql", "pytest tests/e2e/postgresql -n 8", None),
-        Suite("files", "pytest tests/e2e/fenced_files -n 2 --dist loadscope", "pytest tests/e2e/fenced_files -n 2 --dist loadscope --long"),
-        Suite("databases", "pytest tests/e2e/test_databases.py", None),
-        Suite("upgrade", "pytest tests/e2e/test_upgrade.py", None),
+        Suite("postgresql", "pytest tests/e2e/postgresql -n 8", gate=True, tools="postgresql pgbouncer openssl ps"),
+        Suite("files", files, f"{files} --long", tools="seaweedfs"),
+        Suite("databases", "pytest tests/e2e/test_databases.py", tools="databases"),
+        Suite("upgrade", "pytest tests/e2e/test_upgrade.py"),
     ]
 
 
-def build(suites):
-    """Builds the programs of these suites, and installs what the Python suites import."""
-    for command in [
-        f"cargo build --locked --release --package=leasehold {TOOLS}",
-        f"test -x {PYTHON} || python3 -m venv target/python",
-        f"{PYTHON} -m pip install --quiet --disable-pip-version-check --editable tests",
-        *sorted({it for suite in suites for it in ([suite.needs] if isinstance(suite.needs, str) else suite.needs)}),
-    ]:
-        if subprocess.run(command, shell=True, cwd=ROOT, check=False).returncode != 0:
-            sys.exit(f"tests/run.py: this has failed: {command}")
+def groups(seed, profile):
+    """All suites by group. `profile` is the directory of their binaries in target: debug or release."""
+    return {
+        "cpu-bound": cpu_bound_suites(seed, profile),
+        "measuring": measuring_suites(),
+        "timed": timed_suites(seed),
+        "waiting": waiting_suites(seed),
+    }
+
+
+def execute(command, prefix=(), output=None):
+    """Runs a shell command. Returns its exit status, and a text with its duration and CPU time."""
+    started = time.monotonic()
+    child = subprocess.Popen([*prefix, "bash", "-o", "pipefail", "-c", command], cwd=ROOT, stdin=subprocess.DEVNULL, stdout=output, stderr=output)
+    _, status, usage = os.wait4(child.pid, 0)
+    child.returncode = os.waitstatus_to_exitcode(status)
+    return child.returncode, f"{time.monotonic() - started:.0f} s, {usage.ru_utime + usage.ru_stime:.0f} CPU-s"
+
+
+def require(command):
+    status, times = execute(command)
+    if status != 0:
+        sys.exit(f"tests/run.py: this has failed: {command}")
+    print(f"done in {times}: {command}", flush=True)
+
+
+def start_docker():
+    """If this script starts the Docker daemon, the daemon exits with it."""
+    if subprocess.run(["docker", "info"], capture_output=True, check=False).returncode != 0:
+        with (LOGS / "dockerd.log").open("wb") as log:
+            subprocess.Popen(["setpriv", "--pdeathsig", "TERM", "dockerd"], stdout=log, stderr=log)
+        require("timeout 120 sh -c 'until docker info >/dev/null 2>&1; do sleep 1; done' || { tail target/suites/dockerd.log; false; }")
+
+
+def build(suites, profile, only_prepare):
+    """Installs the tools of these suites, builds their programs, and exports LEASEHOLD_BINARY."""
+    tools = {"python"}.union(*(suite.tools.split() for suite in suites))
+    binaries = {name for suite in suites for name in suite.binaries.split()}
+    needs = {command for suite in suites for command in suite.needs}
+    if given := os.environ.get("LEASEHOLD_BINARY"):
+        if not (os.path.isfile(given) and os.access(given, os.X_OK)):
+            sys.exit(f"tests/run.py: LEASEHOLD_BINARY: got {given!r}, expected the path of the `leasehold` executable")
+        binaries.discard("leasehold")
+    os.environ["LEASEHOLD_BINARY"] = os.path.abspath(given or ROOT / "target" / profile / "leasehold")
+    os.environ["WHEEL_PROFILE"] = "dev" if profile == "debug" else "release"
+
+    require(f"tests/install {' '.join(sorted(tools))}")
+    if binaries and not (only_prepare and profile == "debug"):
+        require(BUILDS[profile] + "".join(f" --bin={name}" for name in sorted(binaries)))
+    if only_prepare:
+        needs &= {GO_DRIVER, WHEEL}
+    elif "docker" in tools:
+        start_docker()
+    for command in sorted(needs):
+        require(command)
 
 
 def run(suite, command, prefix):
@@ -231,26 +323,19 @@ def run(suite, command, prefix):
     if suite.minimums:
         option = f" --json {shlex.quote(str(counters))}"
         command = command.replace(" JSON", option) if " JSON" in command else command + option
-    started = time.monotonic()
     with log.open("wb") as output:
-        child = subprocess.Popen([*prefix, "bash", "-o", "pipefail", "-c", command], cwd=ROOT, stdin=subprocess.DEVNULL, stdout=output, stderr=output)
-        _, status, usage = os.wait4(child.pid, 0)
-        child.returncode = os.waitstatus_to_exitcode(status)
+        status, times = execute(command, prefix, output)
     found = json.loads(counters.read_text()) if counters.exists() else {}
     failures = [
         f"{suite.name}: {what} is {found.get(what, 0)}, but must be at least {least}"
         for what, least in suite.minimums.items()
         if found.get(what, 0) < least
     ]
-    if child.returncode != 0:
+    if status != 0:
         tail = log.read_text(errors="replace").splitlines()[-LINES_AFTER_FAILURE:]
-        failures = ["\n    ".join([f"{suite.name} has failed with status {child.returncode}; {log} ends with:", *tail])]
+        failures = ["\n    ".join([f"{suite.name} has failed with status {status}; {log} ends with:", *tail])]
     summary = "".join(f", {what} {found.get(what, 0):,}" for what in suite.minimums)
-    print(
-        f"{suite.name}: {'FAILED' if failures else 'passed'} in {time.monotonic() - started:.0f} s, "
-        f"{usage.ru_utime + usage.ru_stime:.0f} CPU-s{summary}",
-        flush=True,
-    )
+    print(f"{suite.name}: {'FAILED' if failures else 'passed'} in {times}{summary}", flush=True)
     # Print failures immediately, because a time limit can end the run before its summary.
     for text in failures:
         print(text, flush=True)
@@ -260,46 +345,51 @@ def run(suite, command, prefix):
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("suites", nargs="*", metavar="SUITE", help="by default all suites of the profile")
-    parser.add_argument("--build", action="store_true", help="make the release build, and run no suite")
-    parser.add_argument("--long", action="store_true", help="run the long profile")
+    parser.add_argument("--prepare", action="store_true", help="run no suite; install, and build what does not lock target/debug")
+    profiles = parser.add_mutually_exclusive_group()
+    profiles.add_argument("--full", action="store_true", help="run the full profile")
+    profiles.add_argument("--long", action="store_true", help="run the long profile")
     parser.add_argument(
         "--seed", type=int, default=random.SystemRandom().randrange(10**6, 10**9), help="the first seed of the long profile; by default a random one"
     )
     options = parser.parse_args()
-    cpu_bound, measuring = cpu_bound_suites(options.seed), measuring_suites()
-    timed, waiting = timed_suites(options.seed), waiting_suites(options.seed)
-    suites = cpu_bound + measuring + timed + waiting
-    groups = {"cpu-bound": cpu_bound, "measuring": measuring, "timed": timed, "waiting": waiting}
-    names = [suite.name for suite in suites]
-    readme = (ROOT / "tests" / "README.md").read_text()
+    names = {suite.name: suite for group in groups(options.seed, "debug").values() for suite in group}
+    is_gate = not (options.full or options.long) and all(names[name].gate for name in options.suites if name in names)
+    profile = "debug" if is_gate else "release"
+    by_group = groups(options.seed, profile)
+    readme = (ROOT / "tests" / "README.md").read_text().replace("**", "")
     for name in names:
         if f"\n| {name} |" not in readme:
             sys.exit(f"tests/run.py: the suite {name} needs a row in tests/README.md")
     for name in options.suites:
-        if name not in names and name not in groups:
-            sys.exit(f"tests/run.py: there is no suite {name!r}; there are {', '.join(names)}, and the groups {', '.join(groups)}")
-    of_groups = [suite for name in options.suites or groups for suite in groups.get(name, [])]
+        if name not in names and name not in by_group:
+            sys.exit(f"tests/run.py: there is no suite {name!r}; there are {', '.join(names)}, and the groups {', '.join(by_group)}")
 
-    def chosen(suites):
-        for suite in suites:
-            command, other = (suite.long, suite.ci) if options.long else (suite.ci, suite.long)
-            if suite.name in options.suites or (command and suite in of_groups):
+    def chosen(group):
+        for suite in by_group[group]:
+            command, other = (suite.long, suite.command) if options.long else (suite.command, suite.long)
+            is_in_profile = suite.gate if is_gate else command
+            if suite.name in options.suites or (is_in_profile and group in (options.suites or by_group)):
                 yield suite, command or other
 
-    if options.build:
-        return build([])
-    build(suite for suite, _ in chosen(suites))
+    suites = [suite for group in by_group for suite, _ in chosen(group)]
+    if not suites:
+        sys.exit(f"tests/run.py: the gate has no suite in {', '.join(options.suites)}; add --full or --long")
     LOGS.mkdir(parents=True, exist_ok=True)
+    build(suites, profile, options.prepare)
+    if options.prepare:
+        return
     if options.long:
         print(f"to repeat this run: tests/run.py --long --seed {options.seed}", flush=True)
     first, second, idle = [concurrent.futures.ThreadPoolExecutor(workers) for workers in (1, 1, 2)]
-    runs = [first.submit(run, *one, []) for one in chosen(measuring)]
+    runs = [first.submit(run, *one, []) for one in chosen("measuring")]
     # The long profile checks latencies, and even a process at idle priority raises them.
     for pool in [second, idle, idle] if options.long else [second]:
         pool.submit(concurrent.futures.wait, list(runs))
-    runs += [first.submit(run, *one, []) for one in chosen(timed)]
-    runs += [second.submit(run, *one, []) for one in chosen(waiting)]
-    runs += [idle.submit(run, *one, ["chrt", "--idle", "0"]) for one in chosen(cpu_bound)]
+    runs += [first.submit(run, *one, []) for one in chosen("timed")]
+    # Debug builds need so much CPU time that a second suite could make a timed one miss its deadlines.
+    runs += [(first if is_gate else second).submit(run, *one, []) for one in chosen("waiting")]
+    runs += [idle.submit(run, *one, ["chrt", "--idle", "0"]) for one in chosen("cpu-bound")]
     try:
         all_failures = [failure for one in runs for failure in one.result()]
     finally:

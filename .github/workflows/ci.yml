@@ -10,13 +10,9 @@ permissions:
   contents: read
 
 jobs:
-  linux:
-    strategy:
-      fail-fast: false
-      matrix:
-        part: [checks, readme, suites cpu-bound, suites measuring, suites timed, suites waiting]
+  gate:
     uses: ./.github/workflows/part.yml
-    with: { part: "${{ matrix.part }}", minutes: 60 }
+    with: { part: gate, minutes: 60 }
 
   # The README's two commands, with the oldest Rust.
   readme:

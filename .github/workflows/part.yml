@@ -29,7 +29,6 @@ jobs:
             ~/.cargo/registry/cache
             target/debug
             target/release
-            target/lints
             target/platforms
             clients/python/target
       - name: Prepare the runner

@@ -12,6 +12,10 @@ jobs:
   ci:
     uses: ./.github/workflows/ci.yml
 
+  full:
+    uses: ./.github/workflows/part.yml
+    with: { part: full, minutes: 180 }
+
   build:
     strategy:
       matrix:
@@ -44,7 +48,7 @@ jobs:
           if-no-files-found: error
 
   draft:
-    needs: [ci, build]
+    needs: [ci, full, build]
     runs-on: ubuntu-24.04
     permissions:
       contents: write

@@ -22,6 +22,10 @@ jobs:
       - uses: EmbarkStudios/cargo-deny-action@v2
         with: { command: check advisories, manifest-path: "${{ matrix.manifest }}", rust-version: 1.95.0 }
 
+  full:
+    uses: ./.github/workflows/part.yml
+    with: { part: full, minutes: 180 }
+
   long:
     strategy:
       fail-fast: false

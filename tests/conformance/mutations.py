@@ -231,7 +231,7 @@ def is_bug_detected(bug, directory, leasehold):
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("names", nargs="*", metavar="BUG", help="plant only these bugs")
-    parser.add_argument("--leasehold", default=testkit.LEASEHOLD, metavar="BINARY", help="the server; by default target/release/leasehold")
+    parser.add_argument("--leasehold", default=testkit.LEASEHOLD, metavar="BINARY", help="by default $LEASEHOLD_BINARY, or the release build")
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the figures to this file")
     options = parser.parse_args()
     known = [bug.name for bug in BUGS]

@@ -77,7 +77,7 @@ def parse_options():
 
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("driver", nargs="+", metavar="DRIVER", help="the driver's command, after --")
-    parser.add_argument("--leasehold", default=testkit.LEASEHOLD, metavar="BINARY", help="the server; by default target/release/leasehold")
+    parser.add_argument("--leasehold", default=testkit.LEASEHOLD, metavar="BINARY", help="by default $LEASEHOLD_BINARY, or the release build")
     parser.add_argument("--only", type=chosen, default=SCENARIOS, metavar="N,...", help="run only these scenarios")
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the figures to this file")
     options = parser.parse_args()

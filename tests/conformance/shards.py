@@ -187,7 +187,7 @@ def main():
     parser.add_argument(
         "--work", choices=["hold", "count"], default="hold", help="with `count`, each shard increments a fenced counter twice a second"
     )
-    parser.add_argument("--leasehold", default=testkit.LEASEHOLD, metavar="BINARY", help="the server; by default target/release/leasehold")
+    parser.add_argument("--leasehold", default=testkit.LEASEHOLD, metavar="BINARY", help="by default $LEASEHOLD_BINARY, or the release build")
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the figures to this file")
     options = parser.parse_args()
     if not 2 <= options.workers < options.shards:

@@ -75,7 +75,7 @@ struct RunArgs {
     #[arg(long = "over", value_delimiter = ',', default_value = "grpc,http")]
     protocols: Vec<Protocol>,
     /// The binary to attack
-    #[arg(long, default_value = "target/release/leasehold")]
+    #[arg(long, env = "LEASEHOLD_BINARY", default_value = "target/release/leasehold")]
     binary: PathBuf,
     /// Succeed only if every attack does harm: for a build without the defences
     #[arg(long)]

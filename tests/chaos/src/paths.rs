@@ -9,7 +9,7 @@ use leasehold_testkit::Directory;
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Paths {
     /// The `leasehold` binary
-    #[arg(long, default_value = "target/release/leasehold")]
+    #[arg(long, env = "LEASEHOLD_BINARY", default_value = "target/release/leasehold")]
     binary: PathBuf,
     /// Append the results to this file, as a line of JSON
     #[arg(long)]

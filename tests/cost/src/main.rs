@@ -33,7 +33,7 @@ struct Options {
     #[command(subcommand)]
     command: Command,
     /// The `leasehold` binary to measure. Defaults to the one in the directory of this tool.
-    #[arg(long, global = true)]
+    #[arg(long, env = "LEASEHOLD_BINARY", global = true)]
     program: Option<PathBuf>,
 }
 

@@ -51,7 +51,7 @@ def enter_namespaces():
     os.environ["PATH"] = f"{TOOLS}:{os.environ['PATH']}:/usr/sbin"
     needed = ["kubelet", "kube-apiserver", "kubectl", "helm", "etcd", "coredns", "containerd", "busybox", "nft", "/usr/lib/cni/bridge"]
     if missing := [program for program in needed if not shutil.which(program)]:
-        raise Failure(f"{', '.join(missing)} not found; install them as `install_tools` in .ci/run does")
+        raise Failure(f"{', '.join(missing)} not found; `tests/run.py --prepare kubernetes` installs them")
     if os.getuid():
         raise Failure("this test needs root")
     for number in SIGNALS:

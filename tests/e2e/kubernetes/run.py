@@ -6,7 +6,7 @@
     tests/e2e/kubernetes/run.py --long              also faults, backups, TLS, PostgreSQL and misuse
     tests/e2e/kubernetes/run.py --long -k volume    the tests with this word in their name
 
-Needs root, and the programs that `install_tools` in .ci/run installs.
+Needs root, and the programs that `tests/run.py --prepare kubernetes` installs.
 """
 
 import argparse
