@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"log/slog"
+	"net/http"
 	"slices"
 	"strings"
 	"sync"
@@ -37,6 +38,7 @@ type cluster struct {
 	stop        context.CancelFunc // ends all goroutines and connections
 	logger      *slog.Logger
 	credentials *credentials
+	transport   http.RoundTripper // nil outside tests
 	timeout     time.Duration
 	isPinned    bool
 
@@ -88,7 +90,7 @@ func newCluster(service *service, endpoints []string, id string, config Config) 
 	}
 	c := &cluster{
 		service: service, logger: config.Logger, credentials: credentials, timeout: config.Timeout,
-		isPinned: id != "", id: id, hedgeAfter: time.Second, changed: make(chan struct{}),
+		isPinned: id != "", id: id, hedgeAfter: time.Second, changed: make(chan struct{}), transport: config.transport,
 	}
 	for _, address := range addresses {
 		c.names = append(c.names, &name{address: address})

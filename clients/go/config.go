@@ -10,6 +10,7 @@ import (
 	"log/slog"
 	"maps"
 	"net"
+	"net/http"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -54,6 +55,8 @@ type Config struct {
 	// Logger gets the warnings about failures that no call can return, such as an outage during an endless wait.
 	// Default: [slog.Default].
 	Logger *slog.Logger
+
+	transport http.RoundTripper // replaces the network in tests
 }
 
 // withDefaults checks the fields, and fills those that are empty.

@@ -225,7 +225,8 @@ func (l *link) send(ctx context.Context, method, clusterID string, header http.H
 		GetBody:       open,
 		ContentLength: int64(len(body)),
 	}
-	answer, err := l.transport.RoundTrip(request.WithContext(ctx))
+	transport := cmp.Or[http.RoundTripper](l.node.cluster.transport, l.transport)
+	answer, err := transport.RoundTrip(request.WithContext(ctx))
 	if err != nil {
 		if rejection := l.rejection.Load(); rejection != nil {
 			err = fmt.Errorf("the connection was closed immediately: %w", *rejection)

@@ -11,8 +11,9 @@ import (
 )
 
 var (
-	start     = time.Now()
-	suspended atomic.Int64
+	start      = time.Now()
+	suspended  atomic.Int64
+	isPortable atomic.Bool
 )
 
 // A Reading holds the values of all clocks at one moment.
@@ -20,10 +21,27 @@ type Reading struct{ monotonic, raw, boot time.Duration }
 
 // Now reads all clocks.
 func Now() Reading {
-	now := read()
+	var now Reading
+	if isPortable.Load() {
+		now = readPortable()
+	} else {
+		now = read()
+	}
 	now.boot += time.Duration(suspended.Load())
 	return now
 }
+
+// readPortable takes the wall-clock time as the boot clock, because Go's monotonic clock stops while a Mac sleeps. A
+// step of the wall-clock time can only add to [Reading.Since], so it can end a lease early. However, a backward step can
+// hide part of a system sleep in the same interval.
+func readPortable() Reading {
+	now := time.Now()
+	return Reading{monotonic: now.Sub(start), raw: now.Sub(start), boot: now.Round(0).Sub(start.Round(0))}
+}
+
+// SetPortable makes [Now] use only package time, as on macOS and Windows. It is for tests, because testing/synctest
+// cannot fake the other clocks of Linux.
+func SetPortable(on bool) { isPortable.Store(on) }
 
 // Suspend moves the boot clock forward, as if the machine had slept. It is for tests.
 func Suspend(duration time.Duration) { suspended.Add(int64(duration)) }

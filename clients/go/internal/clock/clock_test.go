@@ -20,10 +20,12 @@ func TestElapsedTimeUsesTheFasterClockAndIncludesSuspend(t *testing.T) {
 }
 
 func TestEverySystemClockAdvances(t *testing.T) {
-	earlier := Now()
-	time.Sleep(20 * time.Millisecond)
-	now := Now()
-	if now.monotonic <= earlier.monotonic || now.raw <= earlier.raw || now.boot <= earlier.boot {
-		t.Errorf("%+v is not after %+v", now, earlier)
+	for _, read := range []func() Reading{Now, readPortable} {
+		earlier := read()
+		time.Sleep(20 * time.Millisecond)
+		now := read()
+		if now.monotonic <= earlier.monotonic || now.raw <= earlier.raw || now.boot <= earlier.boot {
+			t.Errorf("%+v is not after %+v", now, earlier)
+		}
 	}
 }
