@@ -33,21 +33,6 @@ func waitForWaiter(t *testing.T, resource string) {
 	})
 }
 
-func TestDoReleasesAfterSuccess(t *testing.T) {
-	client, resource := begin(t)
-	var held *leasehold.Lease
-	must(t, client.Do(t.Context(), resource, delayed, func(_ context.Context, lease *leasehold.Lease) error {
-		held = lease
-		return lease.Check()
-	}))
-	matches(t, held.Check(), leasehold.ErrLost)
-	matches(t, context.Cause(held.Context()), leasehold.ErrLost)
-	if held.State() != leasehold.Lost || held.Remaining() != 0 {
-		t.Errorf("the released lease is %v for %v", held.State(), held.Remaining())
-	}
-	acquire(t, client, resource, leasehold.Options{})
-}
-
 func TestDoAbandonsTheLeaseAndReturnsTheCallbackError(t *testing.T) {
 	client, resource := begin(t)
 	err := client.Do(t.Context(), resource, delayed, func(context.Context, *leasehold.Lease) error { return errWork })
@@ -57,31 +42,6 @@ func TestDoAbandonsTheLeaseAndReturnsTheCallbackError(t *testing.T) {
 	_, err = client.Acquire(t.Context(), resource, leasehold.Options{})
 	fails(t, err, "IN_LOCK_DELAY")
 	matches(t, err, leasehold.ErrHeld)
-}
-
-func TestDoAbandonsTheLeaseAndPropagatesAPanic(t *testing.T) {
-	client, resource := begin(t)
-	defer func() {
-		if value := recover(); value != errWork {
-			t.Fatalf("recovered %v", value)
-		}
-		_, err := client.Acquire(t.Context(), resource, leasehold.Options{})
-		fails(t, err, "IN_LOCK_DELAY")
-	}()
-	client.Do(t.Context(), resource, delayed, func(context.Context, *leasehold.Lease) error { panic(errWork) })
-}
-
-func TestCancelledDoKeepsRenewingUntilTheCallbackReturns(t *testing.T) {
-	client, resource := begin(t)
-	ctx, cancel := context.WithCancel(t.Context())
-	defer cancel()
-	must(t, client.Do(ctx, resource, renewing, func(ctx context.Context, lease *leasehold.Lease) error {
-		cancel()
-		<-ctx.Done()
-		waitForRenewal(t, lease)
-		return nil
-	}))
-	acquire(t, client, resource, leasehold.Options{})
 }
 
 func TestDoCancelsTheContextAndAlwaysReportsALostLease(t *testing.T) {
@@ -118,31 +78,6 @@ func TestDoSkipsTheCallbackIfAcquireFails(t *testing.T) {
 	defer cancel()
 	matches(t, client.Do(ctx, resource, leasehold.Options{Wait: leasehold.Forever}, work), context.DeadlineExceeded)
 	matches(t, client.Do(ctx, resource+"/free", leasehold.Options{}, work), context.DeadlineExceeded)
-}
-
-func TestReleaseWithACancelledContextContinuesInTheBackground(t *testing.T) {
-	client, resource := begin(t)
-	lease := acquire(t, client, resource, delayed)
-	ctx, cancel := context.WithCancel(t.Context())
-	cancel()
-	if err := lease.Release(ctx); err != nil {
-		matches(t, err, context.Canceled)
-	}
-	matches(t, lease.Check(), leasehold.ErrLost)
-	acquire(t, client, resource, leasehold.Options{Wait: testTimeout})
-	must(t, lease.Abandon(t.Context()))
-}
-
-func TestDoReportsALeaseLossDetectedDuringRelease(t *testing.T) {
-	client, resource := begin(t)
-	// Repeat the test, because on a busy machine the client retries a slow release, and then cannot detect the loss.
-	waitFor(t, "the loss", func() bool {
-		err := client.Do(t.Context(), resource, delayed, func(_ context.Context, lease *leasehold.Lease) error {
-			forceRelease(t, lease)
-			return nil
-		})
-		return errors.Is(err, leasehold.ErrLost)
-	})
 }
 
 func TestARefusalReportsTheHolderOrLockDelay(t *testing.T) {

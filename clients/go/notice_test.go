@@ -77,19 +77,6 @@ func TestCallbackCanSaveStateAfterAStopNoticeAndDoReleasesTheLease(t *testing.T)
 	acquire(t, client, resource, leasehold.Options{})
 }
 
-func TestMaxHoldTriggersAStopNoticeAndStopsRenewals(t *testing.T) {
-	client := connect(t, leasehold.Config{})
-	limited := acquire(t, client, newResource(t), leasehold.Options{MaxHold: 50 * time.Millisecond})
-	<-limited.Context().Done()
-	fails(t, context.Cause(limited.Context()), "NOTICE", "max_hold")
-	other := acquire(t, client, newResource(t), leasehold.Options{})
-	clock.Suspend(30 * time.Minute)
-	waitFor(t, "a renewal", func() bool { return other.Remaining() > 45*time.Minute })
-	must(t, limited.Check())
-	clock.Suspend(30 * time.Minute)
-	fails(t, limited.Release(t.Context()), "LEASE_LOST", "max_hold")
-}
-
 func TestAcquireAllRestartsAfterAStopNoticeAndMaxHoldExcludesWaitTime(t *testing.T) {
 	client, prefix := connect(t, leasehold.Config{}), newResource(t)
 	a, b := prefix+"/a", prefix+"/b"

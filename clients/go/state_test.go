@@ -6,8 +6,6 @@ import (
 	"log/slog"
 	"testing"
 	"time"
-
-	"example.com/leasehold/clients/go/internal/clock"
 )
 
 func TestAFullBacklogDropsItsOldestResult(t *testing.T) {
@@ -18,37 +16,6 @@ func TestAFullBacklogDropsItsOldestResult(t *testing.T) {
 	for token := range uint64(backlogMax) {
 		if got := o.next(t.Context()).holder.Token; got != token+1 {
 			t.Fatalf("got token %d, want %d", got, token+1)
-		}
-	}
-}
-
-func TestALeaseKeepsTheLongestValidityAndTheNewestProof(t *testing.T) {
-	l, now := Lease{ttl: time.Hour}, clock.Now()
-	l.extend(now, wireLease{ValidFor: duration(10 * time.Minute), Proof: []byte("first")}, now)
-	l.extend(now, wireLease{ValidFor: duration(30 * time.Minute), Proof: []byte("newest")}, now)
-	l.extend(now, wireLease{ValidFor: duration(time.Hour)}, now)
-	l.extend(now, wireLease{ValidFor: duration(20 * time.Minute), Proof: []byte("delayed")}, now)
-	if left := l.validUntil.Remaining(now); left < 59*time.Minute || string(l.Proof()) != "newest" {
-		t.Errorf("the lease is valid for %v with the proof %q", left, l.Proof())
-	}
-}
-
-func TestTheRenewerWakesForTheEarliestDeadlineOfAllLeases(t *testing.T) {
-	now := clock.Now()
-	soon, late := now.Add(time.Minute), now.Add(time.Hour)
-	idle := schedule{sendAt: late}
-	for deadline, urgent := range map[string]*Lease{
-		"renewal":  {validUntil: late, renewUntil: late, schedule: schedule{sendAt: soon}},
-		"notice":   {validUntil: late, renewUntil: late, schedule: idle, noticePeriod: 59 * time.Minute},
-		"max_hold": {validUntil: late, renewUntil: soon, schedule: idle},
-		"expiry":   {validUntil: soon, renewUntil: late, schedule: idle, notice: &Error{}},
-	} {
-		c := Client{leases: map[*Lease]struct{}{urgent: {}}}
-		for range 100 { // The order of a map is random.
-			c.leases[&Lease{validUntil: late, renewUntil: late, schedule: idle}] = struct{}{}
-		}
-		if wait := c.visit(now); wait != time.Minute {
-			t.Errorf("the %s is due in 1m, but the renewer sleeps for %v", deadline, wait)
 		}
 	}
 }

@@ -1,0 +1,350 @@
+//go:build go1.25
+
+package leasehold_test
+
+// The invariants of the model-based test. They come from "How a lease ends" in README.md and docs/clients.md, and from
+// the ten rules in docs/http.md. The oracle sees only the time, the messages and the public API.
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	leasehold "example.com/leasehold/clients/go"
+)
+
+var importantStates = []string{
+	"an aged grant is renewed before Acquire returns",
+	"a cancelled Acquire withdraws its claim",
+	"one request renews several leases",
+	"a renewal succeeds after its hedged request was sent",
+	"a renewal arrives after a newer one",
+	"a renewal succeeds after a stop notice",
+	"a renewal succeeds after the loss",
+	"a renewal succeeds after the caller's context has ended",
+	"MaxHold ends a lease that was renewed after a stop notice",
+	"a method sees a deadline before the timer does",
+	"lost: no renewal", "lost: max_hold", "lost: forced", "lost: replaced", "lost: closed",
+	"SetNote finds a loss",
+	"a release after a stop notice",
+	"a release with HoldAtLeast",
+	"a release finds a loss",
+	"a retried release finds a loss",
+	"a release times out",
+	"a Cancel is retried after the timeout",
+	"the work panics under a valid lease",
+}
+
+// An oracle is what a correct client knows about a claim. Moments of type time.Duration are values of model.now.
+// Request timeouts use time.Time, because they stop during a suspension.
+type oracle struct {
+	ttl        time.Duration
+	token      uint64
+	proof      []byte
+	validUntil time.Duration
+	isInUse    bool
+	holdUntil  time.Duration // the end of MaxHold
+
+	renewBy               time.Duration
+	renewal               *message // the latest attempt since the last extension
+	hasFault              bool
+	wasRenewed            bool
+	wasRenewedAfterNotice bool
+
+	hasNotice  bool // whether a stop notice was due while the lease was valid
+	isLost     bool
+	lossReason string // a part of the error's text
+	cause      error  // the first cause that the lease's context had
+
+	workStopped             bool
+	firstCancel, lastCancel time.Time
+	cancels                 int // the attempts that may have had an effect
+	isCancelled             bool
+	isReleasing             bool       // whether the result of the release is still open
+	mustAsk                 bool       // whether only a Renew can tell why the claim has ended
+	questions               []*message // these Renew requests
+	releaseErr              error
+}
+
+func isLoss(err error) bool { return errors.Is(err, leasehold.ErrLost) }
+
+func (c *claim) isValid() bool { return c != nil && c.isInUse && !c.isLost }
+
+func (c *claim) noticeAt() time.Duration {
+	return min(c.validUntil-cmp.Or(c.holder.options.Notice, c.ttl/10), c.holdUntil)
+}
+
+// mustRetryCancel reports whether a Cancel has no response, although the claim may still be live.
+func (c *claim) mustRetryCancel() bool {
+	return !c.isCancelled && time.Since(c.firstCancel) < requestTimeout+c.holder.options.TTL
+}
+
+func (h *holder) deadlines() []time.Duration {
+	if c := h.claim; c.isValid() {
+		return []time.Duration{c.renewBy, c.noticeAt(), c.validUntil}
+	}
+	return []time.Duration{0}
+}
+
+func (m *model) newClaim(h *holder) *claim {
+	m.require(h, h.claim == nil || h.claim.record.endReason != "", "a retry has the same request id (rule 3)")
+	h.claim = &claim{holder: h, oracle: oracle{ttl: max(h.options.TTL, ttlMin), holdUntil: leasehold.Forever}}
+	return h.claim
+}
+
+func (m *model) lose(c *claim, reason string) {
+	if c.isValid() {
+		c.isLost, c.lossReason, c.releaseErr = true, reason, leasehold.ErrLost
+		m.reach(true, "lost: "+reason)
+		if m.now() < m.polledBy {
+			c.lossReason = "" // After a suspension, the client can find another true reason first.
+		}
+	}
+}
+
+// onTime applies the deadlines that have passed.
+func (m *model) onTime() {
+	now := m.now()
+	for _, c := range m.claims {
+		switch {
+		case c.isReleasing && time.Since(c.firstCancel) >= requestTimeout:
+			c.isReleasing = false
+			m.reach(!c.isCancelled, "a release times out")
+		case !c.isValid():
+		case now >= c.validUntil && now >= c.holdUntil:
+			m.reach(c.wasRenewedAfterNotice, "MaxHold ends a lease that was renewed after a stop notice")
+			m.lose(c, "max_hold")
+		case now >= c.validUntil:
+			m.lose(c, "no renewal")
+		case now >= c.noticeAt():
+			c.hasNotice = true
+		}
+	}
+}
+
+func (m *model) onAcquired(h *holder, began time.Time, lease *leasehold.Lease, err error) {
+	m.log("    %v gets %v, %v", h, lease, err)
+	c := h.claim
+	if h.hasFailed = lease == nil; h.hasFailed {
+		m.require(h, h.ctx.Err() != nil && errors.Is(err, context.Canceled) ||
+			m.isClosed && errors.Is(err, leasehold.ErrClosed) ||
+			time.Since(began) >= requestTimeout && errors.Is(err, leasehold.ErrUnavailable) ||
+			c != nil && c.record.wasForced && err != nil, "Acquire fails only for a reason")
+		return
+	}
+	h.lease, h.done, h.lost, c.isInUse = lease, lease.Context().Done(), lease.Lost(), true
+	if h.options.MaxHold > 0 {
+		c.holdUntil = m.now() + h.options.MaxHold
+	}
+	m.require(h, lease.Token() == c.token && m.now() < c.noticeAt(), "a new lease has its token, and no stop notice")
+	m.require(h, c.wasRenewed || c.validUntil-m.now() >= c.ttl/2, "an aged grant is renewed first (rule 6)")
+	m.reach(c.wasRenewed, "an aged grant is renewed before Acquire returns")
+}
+
+func (m *model) onRequest(c *claim, r *message) {
+	switch h := c.holder; {
+	case r.method == "Acquire":
+		is := func(text string, want time.Duration) bool { got, _ := time.ParseDuration(text); return got == want }
+		m.require(h, is(r.body.TTL, h.options.TTL) && is(r.body.LockDelay, h.options.LockDelay) &&
+			is(r.body.HoldAtLeast, h.options.HoldAtLeast), "the cluster gets the options")
+	case r.method == "Renew" && c.mustAsk:
+		c.questions = append(c.questions, r)
+	case r.method == "Renew":
+		m.require(h, !c.isLost, "a lost lease is not renewed")
+		m.require(h, m.now() < c.holdUntil, "renewals stop after MaxHold")
+		m.require(h, c.validUntil-m.now() <= c.ttl*3/4, "a fresh lease is not renewed")
+		m.require(h, c.renewal == nil || c.renewal.node != r.node, "a retry goes to the next node (rule 7)")
+		m.reach(len(r.claims) > 1, "one request renews several leases")
+		c.renewal, c.renewBy = r, m.now()+c.ttl/6
+	case r.method == "Cancel":
+		m.require(h, !c.isInUse || c.isLost && isClosed(h.lost), "a lease is invalid before its Cancel (rule 9)")
+		m.require(h, r.body.WorkStopped == (c.workStopped || !c.isInUse), "only a release skips the lock-delay (rule 10)")
+		c.firstCancel, c.lastCancel, c.cancels = cmp.Or(c.firstCancel, time.Now()), time.Now(), c.cancels+1
+		m.reach(!c.isInUse && h.ctx.Err() != nil, "a cancelled Acquire withdraws its claim")
+		m.reach(time.Since(c.firstCancel) > requestTimeout, "a Cancel is retried after the timeout")
+	}
+}
+
+func (m *model) onFault(c *claim, r *message) {
+	if r == c.renewal {
+		c.hasFault, c.renewBy = true, m.now()+c.ttl/6
+	} else if r.method == "Cancel" && r.network == leaderless {
+		c.cancels--
+	}
+}
+
+func (m *model) onResponse(c *claim, r *message, got result) {
+	switch hasEnded := got.endReason != ""; {
+	case r.method == "Cancel": // rule 9
+		c.isCancelled, c.mustAsk = true, hasEnded && c.cancels > 1
+		if c.isReleasing {
+			c.isReleasing, c.releaseErr = c.mustAsk, nil
+			if hasEnded && !c.mustAsk {
+				c.releaseErr = leasehold.ErrLost
+				m.reach(true, "a release finds a loss")
+			}
+		}
+	case slices.Contains(c.questions, r):
+		if c.isReleasing && got.endReason == "forced" {
+			c.releaseErr = leasehold.ErrLost
+			m.reach(true, "a retried release finds a loss")
+		}
+		c.isReleasing = false
+	case hasEnded:
+		m.reach(c.isValid() && r.method == "SetNote", "SetNote finds a loss")
+		m.lose(c, got.endReason)
+	case r.method == "SetNote":
+	case c.isLost:
+		m.reach(r.sentAt+got.validFor > m.now(), "a renewal succeeds after the loss")
+	case r.method == "Renew" && got.token != c.token:
+		m.lose(c, "replaced")
+	default:
+		m.extend(c, r, got)
+	}
+}
+
+// extend applies rule 1. The margin allows an error of 0.1 % for each of two clocks.
+func (m *model) extend(c *claim, r *message, got result) {
+	until := r.sentAt + got.validFor/1001*999 - 2*time.Millisecond
+	if c.token = got.token; until <= c.validUntil {
+		m.reach(true, "a renewal arrives after a newer one")
+		return
+	}
+	m.reach(c.isInUse && r != c.renewal, "a renewal succeeds after its hedged request was sent")
+	m.reach(c.hasNotice, "a renewal succeeds after a stop notice")
+	m.reach(c.holder.ctx.Err() != nil, "a renewal succeeds after the caller's context has ended")
+	c.validUntil, c.renewBy, c.renewal, c.hasFault = until, until-c.ttl*2/3, nil, false
+	c.wasRenewed, c.wasRenewedAfterNotice = r.method == "Renew", c.hasNotice && m.now() < c.holdUntil
+	if got.proof != nil && (until > m.now() || r.method == "Acquire") {
+		c.proof = got.proof
+	}
+}
+
+// expectEnd records that the application ends its lease. Only the first call on a valid lease has an effect.
+func (m *model) expectEnd(h *holder, isRelease bool, timeout time.Duration, check func(error) bool) *endCall {
+	if c := h.claim; c.isValid() {
+		m.reach(isRelease && c.hasNotice, "a release after a stop notice")
+		m.reach(isRelease && h.options.HoldAtLeast > 0, "a release with HoldAtLeast")
+		m.lose(c, "this process")
+		c.isReleasing, c.releaseErr = true, leasehold.ErrUnavailable
+		c.workStopped = isRelease && h.options.HoldAtLeast == 0
+	}
+	call := &endCall{deadline: time.Now().Add(timeout), check: check}
+	h.endCalls = append(h.endCalls, call)
+	return call
+}
+
+func (m *model) expectRelease(h *holder, isRelease bool, timeout time.Duration) *endCall {
+	c, began := h.claim, time.Now()
+	return m.expectEnd(h, isRelease, timeout, func(err error) bool {
+		return !c.isReleasing && errors.Is(err, c.releaseErr) ||
+			time.Since(began) >= timeout && errors.Is(err, context.DeadlineExceeded) ||
+			m.isClosed && c.releaseErr == leasehold.ErrUnavailable && errors.Is(err, leasehold.ErrClosed)
+	})
+}
+
+func (m *model) expectDo(h *holder, result error) *endCall {
+	c := h.claim
+	m.reach(c.isValid() && result == errPanic, "the work panics under a valid lease")
+	return m.expectEnd(h, result == nil, c.validUntil-m.now(), func(err error) bool {
+		if result == errPanic || !c.hasNotice && !isLoss(c.releaseErr) {
+			return err == result
+		}
+		return isLoss(err) && (result == nil || errors.Is(err, result)) &&
+			errors.Is(err, leasehold.ErrNotice) == errors.Is(c.cause, leasehold.ErrNotice)
+	})
+}
+
+func (m *model) onClosed(err error) {
+	for _, c := range m.claims {
+		m.require(c.holder, err != nil || !c.mustRetryCancel(), "Close succeeds only after each Cancel has a response")
+	}
+}
+
+// checkHolder checks what the client must do on its own, while the application calls nothing.
+func (m *model) checkHolder(h *holder) {
+	c, now := h.claim, m.now()
+	if c != nil && !m.isClosed && c.mustRetryCancel() {
+		m.require(h, time.Since(c.lastCancel) < requestTimeout, "a Cancel is retried until it has a response")
+	}
+	if h.lease == nil {
+		m.require(h, h.hasFailed || h.ctx.Err() == nil && !m.isClosed, "Acquire ends with its context or client")
+		if h.hasFailed && c != nil && m.isLive(c) {
+			m.require(h, !c.firstCancel.IsZero(), "a failed Acquire withdraws its claim (rule 8)")
+		}
+		return
+	}
+	isDone, isLost, mustStop := isClosed(h.done), isClosed(h.lost), c.hasNotice || c.isLost
+	m.require(h, c.isLost || c.record.wasForced || m.isLive(c), "the cluster reserves the resource of a valid lease (C1)")
+	m.require(h, !isDone || mustStop, "the context does not end early")
+	m.require(h, !isLost || c.isLost, "the lease is not lost early")
+	m.require(h, !isLost || isDone && !c.firstCancel.IsZero(), "a loss ends the context, and sends a Cancel (rule 8)")
+	if now >= m.polledBy {
+		m.require(h, isDone == mustStop, "the context ends on time")
+		m.require(h, isLost == c.isLost, "the lease is lost on time")
+		m.require(h, c.isLost || now >= c.holdUntil || now < c.renewBy, "the lease is renewed on time (rule 7)")
+		// No deadline is pending now, so these calls hide nothing.
+		state, left := m.expectedState(c)
+		m.require(h, h.lease.State() == state && h.lease.Remaining() == left, "State and Remaining are correct")
+		m.require(h, bytes.Equal(h.lease.Proof(), c.proof), "the lease has the newest proof")
+		m.require(h, !c.isLost || strings.Contains(h.lease.Check().Error(), c.lossReason), "the error explains the loss")
+	}
+	if h.workDone != nil {
+		m.require(h, isClosed(h.workDone) == (isDone || h.ctx.Err() != nil), "the work stops with its lease or its caller")
+	}
+	if isDone && c.cause == nil {
+		c.cause = context.Cause(h.lease.Context())
+		m.require(h, c.hasNotice && errors.Is(c.cause, leasehold.ErrNotice) || c.isLost && isLoss(c.cause),
+			"the cause is the stop notice or the loss")
+		m.require(h, c.isLost || strings.Contains(c.cause.Error(), "max_hold") == (now >= c.holdUntil),
+			"the cause explains the stop notice")
+	}
+	h.endCalls = slices.DeleteFunc(h.endCalls, func(call *endCall) bool {
+		mustWait := c.isReleasing && time.Now().Before(call.deadline)
+		m.require(h, call.hasReturned != mustWait, "Release, Abandon and Do wait for the response or a timeout")
+		if call.hasReturned {
+			m.log("    the call of %v returns %v", h, call.err)
+			m.require(h, call.check(call.err), "Release, Abandon and Do report how the lease has ended")
+		}
+		return call.hasReturned
+	})
+}
+
+// maybeProbe calls the methods of a lease in random order, because each must read the clock itself (rule 2).
+func (m *model) maybeProbe(h *holder) {
+	if h.lease == nil || pick(m, true, false) {
+		return
+	}
+	c, lease, ctx := h.claim, h.lease, h.lease.Context()
+	state, left := m.expectedState(c)
+	mustStop := c.hasNotice || c.isLost
+	m.log("%v checks that its lease is %v for %v", h, state, left)
+	m.reach(mustStop && !isClosed(h.done), "a method sees a deadline before the timer does")
+	probes := []func(){
+		func() { m.require(h, lease.State() == state, "State is correct") },
+		func() { m.require(h, lease.Remaining() == left, "Remaining is correct") },
+		func() { m.require(h, isLoss(lease.Check()) == c.isLost, "Check fails only after a loss") },
+		func() { m.require(h, isClosed(lease.Lost()) == c.isLost, "Lost is closed only after a loss") },
+		func() { m.require(h, (ctx.Err() != nil) == mustStop, "the context's Err is correct") },
+		func() { m.require(h, isClosed(ctx.Done()) == mustStop, "the context's Done is correct") },
+	}
+	for _, i := range m.random.Perm(len(probes)) {
+		probes[i]()
+	}
+}
+
+func (m *model) expectedState(c *claim) (state leasehold.State, left time.Duration) {
+	switch left = c.validUntil - m.now(); {
+	case c.isLost:
+		return leasehold.Lost, 0
+	case c.hasNotice:
+		return leasehold.Stopping, left
+	case c.hasFault || left <= c.ttl/2:
+		return leasehold.Uncertain, left
+	}
+	return leasehold.Held, left
+}

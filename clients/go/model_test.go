@@ -1,0 +1,371 @@
+//go:build go1.25
+
+package leasehold_test
+
+// A model-based test of the life of a lease. It runs random sequences of events against the public API, in the fake
+// time of testing/synctest. This file has the events, model_cluster_test.go has the fake cluster and network, and
+// model_oracle_test.go has the invariants.
+//
+// PROPTEST_CASES sets the number of sequences, and PROPTEST_RNG_SEED the first seed, as in the Rust tests. A seed does
+// not fix the client's jitter or the order of its goroutines, so a failure prints all events and messages.
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"os"
+	"strconv"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	leasehold "example.com/leasehold/clients/go"
+	"example.com/leasehold/clients/go/internal/clock"
+)
+
+const (
+	defaultSequences  = 250
+	eventsPerSequence = 45
+	requestTimeout    = 2 * time.Second
+)
+
+var errPanic = errors.New("the work has panicked")
+
+// An event applies to one of the newest holders, or to the whole client. It does nothing if it is impossible now.
+var events = []struct {
+	weight int
+	apply  func(*model, *holder)
+}{
+	{12, func(m *model, _ *holder) { m.acquire() }},
+	{24, func(m *model, h *holder) { m.sleep(m.pickDuration(h)) }},
+	{10, func(m *model, h *holder) { m.suspend(m.pickDuration(h)); m.maybeProbe(h) }},
+	{12, func(m *model, _ *holder) { m.changeNetwork() }},
+	{12, func(m *model, _ *holder) { m.deliverLate() }},
+	{6, (*model).end},
+	{2, (*model).forceRelease},
+	{2, func(m *model, h *holder) { m.forceRelease(h); m.end(h) }},
+	{2, func(m *model, h *holder) { m.forceRelease(h); m.setNote(h) }},
+	{2, (*model).replaceClaim},
+	{10, (*model).suspendUntilNotice},
+	{2, (*model).cancelContext},
+	{2, func(m *model, h *holder) { m.cancelContext(h); m.end(h) }},
+	{1, (*model).setNote},
+}
+
+// This test runs alone, because the whole process has one clock.
+func TestALeaseKeepsItsContractInEverySequenceOfEvents(t *testing.T) {
+	clock.SetPortable(true)
+	defer clock.SetPortable(false)
+	first, _ := strconv.ParseUint(os.Getenv("PROPTEST_RNG_SEED"), 10, 64)
+	count, _ := strconv.ParseUint(os.Getenv("PROPTEST_CASES"), 10, 64)
+	count = cmp.Or(count, defaultSequences)
+	reached := map[string]int{}
+	for i := range count {
+		synctest.Test(t, func(t *testing.T) { runSequence(t, first+i, reached) })
+	}
+	for _, state := range importantStates {
+		t.Logf("%6d times: %s", reached[state], state)
+		if reached[state] == 0 && count >= defaultSequences {
+			t.Errorf("no sequence has reached this state: %s", state)
+		}
+	}
+}
+
+// A model is the state of one sequence. Only the test's goroutine uses it. Other goroutines send functions to inbox.
+type model struct {
+	t       *testing.T
+	random  *rand.Rand
+	reached map[string]int
+	trace   []func() string
+	inbox   chan func()
+
+	began     time.Time
+	suspended time.Duration
+	polledBy  time.Duration // when the client must have noticed the latest suspension
+
+	client   *leasehold.Client
+	isClosed bool
+	holders  []*holder // the index is the name of the resource
+
+	network  network
+	inFlight []*message
+	claims   map[string]*claim // by request id
+}
+
+// A holder is one call of Acquire or Do, and the application that uses its lease.
+type holder struct {
+	resource  string
+	options   leasehold.Options
+	ctx       context.Context // the argument of Acquire or Do
+	cancel    context.CancelFunc
+	claim     *claim // the latest
+	hasFailed bool
+	lease     *leasehold.Lease
+
+	// The channels are saved, because each method of a lease reads the clock, which would hide a missing timer.
+	done, lost, workDone <-chan struct{}
+
+	workResult chan error // makes the work return; nil without Do
+	do         *endCall
+	endCalls   []*endCall // not yet checked
+}
+
+// An endCall is a call that ends a lease: Release, Abandon, or Do after its work.
+type endCall struct {
+	hasReturned bool
+	err         error
+	deadline    time.Time
+	check       func(error) bool
+}
+
+func runSequence(t *testing.T, seed uint64, reached map[string]int) {
+	m := &model{
+		t: t, random: rand.New(rand.NewPCG(seed, 0)), reached: reached, inbox: make(chan func(), 1000),
+		began: time.Now(), network: healthy, claims: map[string]*claim{},
+	}
+	client, err := leasehold.New(leasehold.Config{
+		Endpoints: []string{"192.0.2.1:1", "192.0.2.2:1"}, ClusterID: fakeClusterID, Timeout: requestTimeout,
+		Logger: slog.New(slog.DiscardHandler),
+	}.WithTransport(m))
+	must(t, err)
+	m.client = client
+	// All goroutines of the client must end, or synctest reports a deadlock.
+	t.Cleanup(func() {
+		if !m.isClosed {
+			go client.Close()
+		}
+		time.Sleep(requestTimeout)
+	})
+
+	var weighted []func(*model, *holder)
+	for _, event := range events {
+		for range event.weight {
+			weighted = append(weighted, event.apply)
+		}
+	}
+	m.log("PROPTEST_RNG_SEED=%d", seed)
+	m.acquire()
+	m.settle()
+	for range eventsPerSequence {
+		pick(m, weighted...)(m, pick(m, m.holders[max(len(m.holders)-2, 0):]...))
+		m.settle()
+	}
+	m.sleep(pick(m, 0, 5*time.Second))
+	m.closeClient()
+	for _, h := range m.holders {
+		m.end(h)
+		m.settle()
+	}
+}
+
+func pick[T any](m *model, choices ...T) T { return choices[m.random.IntN(len(choices))] }
+
+// now returns the true time. Unlike time.Now and timers, it includes suspensions.
+func (m *model) now() time.Duration { return time.Since(m.began) + m.suspended }
+
+func (m *model) log(format string, values ...any) {
+	now := m.now()
+	m.trace = append(m.trace, func() string { return fmt.Sprintf("%14v  ", now) + fmt.Sprintf(format, values...) })
+}
+
+func (m *model) require(h *holder, isTrue bool, invariant string) {
+	if !isTrue {
+		m.t.Helper()
+		var trace strings.Builder
+		for _, line := range m.trace {
+			fmt.Fprintln(&trace, line())
+		}
+		m.t.Fatalf("\n%sat %v, %v violates: %s", &trace, m.now(), h, invariant)
+	}
+}
+
+func (m *model) reach(isReached bool, state string) {
+	if isReached {
+		m.reached[state]++
+	}
+}
+
+func (h *holder) String() string { return "holder " + h.resource }
+
+// settle delivers the messages that are due, one at a time. It checks the invariants whenever the client is idle.
+func (m *model) settle() {
+	for isBusy := true; isBusy; isBusy = m.deliverNext() {
+		synctest.Wait()
+		for len(m.inbox) > 0 {
+			(<-m.inbox)()
+		}
+		for _, h := range m.holders {
+			m.checkHolder(h)
+		}
+	}
+}
+
+// pickDuration often returns the exact time until a deadline of the holder.
+func (m *model) pickDuration(h *holder) time.Duration {
+	if left := pick(m, h.deadlines()...) - m.now(); pick(m, true, false) && 0 < left && left < time.Minute {
+		return left
+	}
+	return time.Duration(1+m.random.IntN(pick(m, 200, 1500))) * time.Millisecond
+}
+
+// sleep stops at each deadline, and 1 ns before it, so that an early or late timer fails a check.
+func (m *model) sleep(duration time.Duration) {
+	m.log("%v pass", duration)
+	for end := m.now() + duration; m.now() < end; m.settle() {
+		now, next := m.now(), end
+		stopAt := func(moment time.Duration) {
+			if moment > now {
+				next = min(next, moment)
+			}
+		}
+		stopAt(m.polledBy)
+		for _, message := range m.inFlight {
+			stopAt(message.dueAt)
+		}
+		for _, h := range m.holders {
+			for _, deadline := range h.deadlines() {
+				stopAt(deadline - 1)
+				stopAt(deadline)
+			}
+		}
+		select {
+		case <-time.After(next - now):
+			m.onTime()
+		case receive := <-m.inbox:
+			m.onTime()
+			receive()
+		}
+	}
+}
+
+// suspend lets time pass while no goroutine runs and no timer fires. It also stands for a pause of the process, after
+// which the application or a response can run before the overdue timers.
+func (m *model) suspend(duration time.Duration) {
+	m.log("the machine is suspended for %v", duration)
+	clock.Suspend(duration)
+	m.suspended += duration
+	m.polledBy = m.now() + 200*time.Millisecond
+	m.onTime()
+}
+
+// suspendUntilNotice causes a stop notice that the lease can survive.
+func (m *model) suspendUntilNotice(h *holder) {
+	if c := h.claim; c.isValid() && !c.hasNotice {
+		m.suspend(c.noticeAt() - m.now())
+		m.sleep(c.ttl / 3)
+	}
+}
+
+func (m *model) acquire() {
+	ttl := pick(m, ttlMin/2, 3*time.Second, 3*time.Second, 6*time.Second)
+	h := &holder{resource: strconv.Itoa(len(m.holders)), options: leasehold.Options{
+		TTL: ttl, Notice: pick(m, 0, ttl/5, ttl/3), MaxHold: pick(m, 0, 0, ttl/30, ttl/2, ttl, ttl*5/4, 2*ttl),
+		HoldAtLeast: pick(m, 0, 0, time.Minute), LockDelay: pick(m, 0, time.Hour),
+	}}
+	h.ctx, h.cancel = context.WithCancel(m.t.Context())
+	m.holders = append(m.holders, h)
+	began, method := time.Now(), pick(m, "Acquire", "Do")
+	m.log("%v calls %s with %+v", h, method, h.options)
+	if method == "Acquire" {
+		go func() {
+			lease, err := m.client.Acquire(h.ctx, h.resource, h.options)
+			m.inbox <- func() { m.onAcquired(h, began, lease, err) }
+		}()
+		return
+	}
+	h.workResult = make(chan error, 1)
+	work := func(ctx context.Context, lease *leasehold.Lease) (err error) {
+		m.inbox <- func() { h.workDone = ctx.Done(); m.onAcquired(h, began, lease, nil) }
+		select { // The work hangs: it ignores its context.
+		case err = <-h.workResult:
+		case <-m.t.Context().Done():
+		}
+		if err == errPanic {
+			panic(err)
+		}
+		return err
+	}
+	go func() {
+		var err error
+		defer func() {
+			if value := recover(); value != nil {
+				err = value.(error)
+			}
+			m.inbox <- func() {
+				if h.do == nil {
+					m.onAcquired(h, began, nil, err)
+				} else {
+					h.do.hasReturned, h.do.err = true, err
+				}
+			}
+		}()
+		err = m.client.Do(h.ctx, h.resource, h.options, work)
+	}()
+}
+
+// end lets the work of Do return. Without running work, it calls Release or Abandon, perhaps not for the first time.
+func (m *model) end(h *holder) {
+	if h.lease == nil {
+		return
+	}
+	if h.workResult != nil && h.do == nil {
+		result := pick(m, nil, nil, errWork, errPanic)
+		m.log("the work of %v ends with %v", h, result)
+		h.do = m.expectDo(h, result)
+		h.workResult <- result
+		return
+	}
+	method, end := "Release", h.lease.Release
+	if pick(m, true, false, false) {
+		method, end = "Abandon", h.lease.Abandon
+	}
+	timeout := pick(m, 0, requestTimeout/4, time.Hour, time.Hour)
+	m.log("%v calls %s with a timeout of %v", h, method, timeout)
+	call := m.expectRelease(h, method == "Release", timeout)
+	go func() {
+		ctx, cancel := context.WithTimeout(m.t.Context(), timeout)
+		defer cancel()
+		err := end(ctx)
+		m.inbox <- func() { call.hasReturned, call.err = true, err }
+	}()
+}
+
+func (m *model) cancelContext(h *holder) {
+	m.log("%v cancels the context of Acquire or Do", h)
+	h.cancel()
+}
+
+func (m *model) setNote(h *holder) {
+	if h.lease == nil {
+		return
+	}
+	m.log("%v calls SetNote", h)
+	wasLost := h.claim.isLost
+	go func() {
+		err := h.lease.SetNote(m.t.Context(), "note")
+		m.inbox <- func() {
+			isOutage := errors.Is(err, leasehold.ErrUnavailable) || errors.Is(err, leasehold.ErrClosed)
+			m.require(h, h.claim.isLost && isLoss(err) || !wasLost && (err == nil || isOutage), "SetNote reports a loss")
+		}
+	}()
+}
+
+func (m *model) closeClient() {
+	m.log("the client is closed")
+	m.isClosed = true
+	for _, h := range m.holders {
+		m.lose(h.claim, "closed")
+	}
+	hasReturned := false
+	go func() {
+		err := m.client.Close()
+		m.inbox <- func() { hasReturned = true; m.onClosed(err) }
+	}()
+	m.settle()
+	m.sleep(requestTimeout)
+	m.require(m.holders[0], hasReturned, "Close returns within the timeout")
+}
