@@ -149,7 +149,13 @@ func TestStoresOfTwoDatabasesAreNeverUsedTogether(t *testing.T) {
 	if entry, err := store.Get(t.Context(), resource, "a"); err != nil || entry.Token != lease.Token() {
 		t.Fatalf("got %v and %v", entry, err)
 	}
-	fails(t, errorOf(openStore(t, other).Fenced(lease).Put(t.Context(), "a", nil)), "WRONG_CLUSTER")
+	// Retry, because on a busy machine a hedged write has an unknown outcome.
+	var err error
+	waitFor(t, "a definite response", func() bool {
+		_, err = openStore(t, other).Fenced(lease).Put(t.Context(), "a", nil)
+		return reasonOf(err) != "OUTCOME_UNKNOWN"
+	})
+	fails(t, err, "WRONG_CLUSTER")
 }
 
 func TestGrantFromEnvWritesToAStoreWithTLS(t *testing.T) {
