@@ -14,8 +14,7 @@ use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::cluster_service_server::{ClusterService, ClusterServiceServer};
 use leasehold_api::pb::lease::v1::lease_service_server::{LeaseService, LeaseServiceServer};
 use leasehold_api::{
-    CheckedCancel, CheckedRelease, Failure, Problem, acquire_from_wire, claim_from_answer,
-    duration_from_ms, renew_from_wire,
+    CheckedCancel, CheckedRelease, Problem, acquire_from_wire, duration_from_ms, renew_from_wire,
 };
 use leasehold_clock::Clock;
 use leasehold_types::{Address, Caller, Fault, RequestId};
@@ -26,6 +25,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::model::Model;
 use super::plain::ManualClock;
+use super::wire::{command, renew_response, response};
 
 pub const CLUSTER_ID: &str = "test-cluster";
 
@@ -500,30 +500,10 @@ impl LeaseService for FakeNode {
 
 impl FakeNode {
     fn answers(&self, request: pb::SessionRequest) -> Vec<pb::SessionResponse> {
-        use pb::session_request::Command as Wire;
-        let command = match request.command.expect("a command") {
-            Wire::Acquire(raw) => acquire_from_wire(*raw, Caller::NODE).map(Command::Acquire),
-            Wire::Renew(raw) => {
-                renew_from_wire(raw, Caller::NODE).map(|renew| Command::Renew(renew.requests))
-            }
-            Wire::Release(raw) => CheckedRelease::try_from(raw).map(
-                |CheckedRelease { resource, token, work_stopped }| Command::Release {
-                    resource,
-                    token,
-                    work_stopped,
-                },
-            ),
-            Wire::Cancel(raw) => {
-                CheckedCancel::try_from(raw).map(|CheckedCancel { request, work_stopped }| {
-                    Command::Cancel { request, work_stopped }
-                })
-            }
-            Wire::SetNote(_) => unreachable!("the client sends notes in single calls"),
-        };
-        let command = command.expect("the client sends what is allowed");
+        let (attempt, command) = (request.attempt, command(request));
         let Some(answer) = self.cluster.take(self.node, command) else { return Vec::new() };
         let twice = self.cluster.shared.lock().nodes[&self.node].faults.twice;
-        vec![response(request.attempt, answer); if twice { 2 } else { 1 }]
+        vec![response(attempt, answer); if twice { 2 } else { 1 }]
     }
 
     async fn wait_while_slow(&self) {
@@ -544,36 +524,4 @@ impl FakeNode {
 
 fn status(bad: leasehold_types::BadField) -> Status {
     Problem::from(bad).into()
-}
-
-fn renew_response(
-    results: Vec<Result<leasehold_types::ClaimAnswer, Problem>>,
-) -> pb::RenewResponse {
-    use pb::renew_result::Result as Wire;
-    let results = results.into_iter().map(|result| pb::RenewResult {
-        result: Some(match result {
-            Ok(claim) => Wire::Claim(claim_from_answer(&claim)),
-            Err(problem) => Wire::Refused(Failure::from(&problem).into()),
-        }),
-    });
-    pb::RenewResponse { results: results.collect(), revision: 1 }
-}
-
-fn response(attempt: u64, answer: Reply) -> pb::SessionResponse {
-    use pb::session_response::Message;
-    let message = match answer {
-        Reply::Acquired(claim) => Message::Acquired(pb::SessionAcquired {
-            claim: Some(claim_from_answer(&claim)),
-            revision: 1,
-        }),
-        Reply::Renewed(results) => Message::Renewed(renew_response(results)),
-        Reply::Released { was_held } => {
-            Message::Released(pb::ReleaseResponse { was_held, revision: 1 })
-        }
-        Reply::Cancelled { was_live } => {
-            Message::Cancelled(pb::CancelResponse { was_live, released_token: 0, revision: 1 })
-        }
-        Reply::Failed { problem, .. } => Message::Failed(Box::new(Failure::from(&problem).into())),
-    };
-    pb::SessionResponse { attempt, message: Some(message) }
 }

@@ -6,6 +6,7 @@ pub mod fake_lease;
 pub mod fake_store;
 pub mod model;
 pub mod plain;
+pub mod wire;
 
 use std::sync::Arc;
 use std::time::Duration;
