@@ -289,8 +289,10 @@ impl LeaseGuard {
     /// that pass the token to another process and exit.
     pub fn leave(self) -> Moment {
         let bound = self.bound();
-        self.lease.view.mark_lost(LostReason::Released);
-        self.client.session().end(EndRequest::Leave(self.lease.key));
+        // If the lease has already ended, its release must continue.
+        if self.lease.view.mark_lost(LostReason::Released).is_none() {
+            self.client.session().end(EndRequest::Leave(self.lease.key));
+        }
         bound
     }
 }

@@ -29,6 +29,8 @@ impl Claim {
                 step.events.push(ClaimEvent::Lost(LostReason::Released));
                 self.release(token, AfterEnd::Report, step);
             }
+            // The application may still wait for the result of its release.
+            Phase::Ending(Ending { then: AfterEnd::Report | AfterEnd::ReportCause, .. }) => {}
             Phase::Ending(ending) => {
                 ending.then = AfterEnd::Forget;
                 ending.until = until;
