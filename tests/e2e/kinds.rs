@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use leasehold_client::types::StoreRefusal;
 use leasehold_client::{Client, ClientConfig, Error, LeaseGuard, Mutation, Observer, StoreClient};
-use leasehold_types::Refusal;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::harness::{Cluster, TIMEOUT, is_running, lines, text, wait_for};
@@ -179,22 +178,6 @@ async fn get_counts_shards_per_worker_and_lists_unowned_shards() {
     with_timeout(left).await.unwrap();
     let rest = "-\t24 of 1024 slots\tno owner: 1000-1023\nb\tin lock-delay: slot 1007\t-";
     assert_eq!(get().await, format!("{first}{rest}"));
-}
-
-#[tokio::test]
-async fn the_lock_delay_applies_if_the_client_releases_a_lease_lost_in_an_outage() {
-    let cluster = Cluster::start(1).await;
-    let (client, _) = connect(&cluster);
-    let ttl = Duration::from_secs(8);
-    let lease = client.acquire("disk").ttl(ttl).lock_delay(HOUR).await.unwrap();
-    cluster.pause(0);
-    with_timeout(lease.lost()).await;
-    cluster.resume(0);
-    wait_for_counts(&client, "disk", 0, 0).await;
-    let end = client.renew(&[], &[lease.request_id()]).await.unwrap();
-    let why = leasehold_types::EndReason::Released;
-    assert_eq!(end, [Err(Refusal::Ended { why })], "the library has ended the lease, not its ttl");
-    assert_eq!(reason(client.acquire("disk").await), "IN_LOCK_DELAY");
 }
 
 async fn next_note(observer: &mut Observer) -> Option<String> {

@@ -153,39 +153,11 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_stays_lost_once_it_was_seen_as_expired() {
-        let (clock, view) = shared_view();
-        clock.advance(TTL);
-        assert_eq!(view.state(), LeaseState::Lost { reason: LostReason::ValidityExpired });
-        assert!(!view.update_validity(Validity::proven(clock.read(), TTL, TTL)));
-        assert!(!view.state().may_act());
-    }
-
-    #[test]
     fn a_late_renewal_does_not_revive_a_lease_even_if_its_state_was_never_read() {
         let (clock, view) = shared_view();
         clock.advance(TTL);
         assert!(!view.update_validity(Validity::proven(clock.read(), TTL, TTL)));
         assert!(!view.state().may_act());
-    }
-
-    #[test]
-    fn a_renewal_does_not_clear_a_stop_notice_even_if_the_state_was_never_read() {
-        let (clock, view) = shared_view();
-        clock.advance(TTL * 89 / 100);
-        assert!(!view.state().should_stop());
-        clock.advance(TTL / 100);
-        assert!(view.update_validity(Validity::proven(clock.read(), TTL, TTL)));
-        assert!(matches!(view.state(), LeaseState::Stopping { remaining } if remaining > TTL / 2));
-    }
-
-    #[test]
-    fn a_lost_lease_keeps_its_first_reason() {
-        let (clock, view) = shared_view();
-        view.mark_lost(LostReason::Released);
-        clock.advance(TTL);
-        view.mark_lost(LostReason::NotHolder);
-        assert_eq!(view.state(), LeaseState::Lost { reason: LostReason::Released });
     }
 
     #[test]

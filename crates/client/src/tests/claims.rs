@@ -175,31 +175,6 @@ fn unknown() -> Fault {
 }
 
 #[test]
-fn a_retry_reuses_the_request_id_and_does_not_overestimate_validity() {
-    let mut harness = Harness::acquiring(0);
-    let (_, first) = harness.single_message_at(0);
-    let (second_at, (second, again)) = harness.next_message();
-    assert_eq!(id_of(&first), id_of(&again));
-    assert_eq!(second_at, 1_000, "the first timeout");
-    let changes = harness.answer(second, acquired(&again, held(5), TTL - 1_000));
-    let [ClaimEvent::Granted { validity, .. }] = changes[..] else { panic!("{changes:?}") };
-    assert!(validity.bound().has_come(&at(TTL)), "from the first attempt, not the second");
-    assert!(!validity.bound().has_come(&at(TTL - 100)));
-}
-
-#[test]
-fn a_late_response_counts_validity_from_the_send_time_of_its_attempt() {
-    let mut harness = Harness::acquiring(0);
-    let (first, command) = harness.single_message_at(0);
-    harness.at(1_000);
-    harness.now = at(1_200);
-    let changes = harness.answer(first, acquired(&command, held(5), TTL));
-    let [ClaimEvent::Granted { validity, .. }] = changes[..] else { panic!("{changes:?}") };
-    assert!(validity.bound().has_come(&at(TTL)));
-    assert!(!validity.bound().has_come(&at(TTL - 100)));
-}
-
-#[test]
 fn a_waiting_claim_outlasts_the_grace_period() {
     let closed = Refusal::GracePeriod { remaining_ms: 4_000 };
     let mut harness = Harness::acquiring(5_000);
@@ -230,18 +205,6 @@ fn a_response_that_matches_no_attempt_is_ignored() {
     let (attempt, command) = harness.single_message_at(0);
     assert_eq!(harness.answer(attempt + 7, acquired(&command, held(5), TTL)), []);
     assert_eq!(harness.answer(0, acquired(&command, held(5), TTL)), []);
-}
-
-#[test]
-fn a_duplicate_response_is_ignored() {
-    let mut harness = Harness::holding();
-    let (attempt, command) = harness.next_message().1;
-    let answer = renewed(&command, held(5), TTL);
-    assert!(matches!(
-        harness.answer(attempt, answer.clone())[..],
-        [ClaimEvent::ValidityChanged(_)]
-    ));
-    assert_eq!(harness.answer(attempt, answer), []);
 }
 
 #[test]
@@ -409,26 +372,6 @@ fn without_responses_a_lease_becomes_uncertain_then_lost_and_is_released() {
 }
 
 #[test]
-fn the_loss_is_reported_before_the_release_is_sent() {
-    let mut harness = Harness::holding();
-    harness.claims.give_up(KEY, at(100));
-    assert_eq!(harness.changes(), [ClaimEvent::Lost(LostReason::Released)]);
-    assert!(matches!(harness.single_message_at(100).1, Command::Release { .. }));
-}
-
-#[test]
-fn a_response_after_expiry_does_not_revive_a_lease() {
-    let mut harness = Harness::holding();
-    let (attempt, command) = harness.next_message().1;
-    // The process was paused until after the lease's deadline. Meanwhile the response waited in its
-    // socket.
-    harness.now = at(TTL + 1_000);
-    let changes = harness.answer(attempt, renewed(&command, held(5), TTL));
-    assert_eq!(changes, [ClaimEvent::Lost(LostReason::ValidityExpired)]);
-    assert!(matches!(harness.single_message_at(TTL + 1_000).1, Command::Release { .. }));
-}
-
-#[test]
 fn a_refused_renewal_ends_the_lease() {
     for (refusal, reason) in [
         (Refusal::Ended { why: EndReason::Released }, LostReason::Ended(EndReason::Released)),
@@ -539,37 +482,6 @@ fn a_request_id_is_replaced_after_half_of_its_retention_period() {
 }
 
 #[test]
-fn a_retry_sends_the_remaining_wait_time() {
-    let mut harness = Harness::acquiring(5_000);
-    let wait = |command: &Command| match command {
-        Command::Acquire(ask) => ask.wait.as_ms(),
-        other => panic!("{other:?}"),
-    };
-    assert_eq!(wait(&harness.single_message_at(0).1), 5_000);
-    assert_eq!(wait(&harness.single_message_at(1_000).1), 4_000);
-    let mut last = 5_000;
-    for ms in 1_000..14_000 {
-        for (_, command) in harness.at(ms) {
-            last = wait(&command);
-        }
-    }
-    assert_eq!(last, 1, "never 0, which would mean not to wait");
-}
-
-#[test]
-fn a_claim_that_expired_in_the_queue_retries_under_a_new_id() {
-    let mut harness = Harness::acquiring(60_000);
-    let (attempt, first) = harness.single_message_at(0);
-    harness.answer(attempt, acquired(&first, WAITING, TTL));
-    let (_, (attempt, _)) = harness.next_message();
-    let ended = not_renewed(Refusal::Ended { why: EndReason::Expired });
-    assert_eq!(harness.answer(attempt, ended), []);
-    let (_, (_, again)) = harness.next_message();
-    assert!(matches!(again, Command::Acquire(_)));
-    assert_ne!(id_of(&again), id_of(&first));
-}
-
-#[test]
 fn exceeding_the_wait_limit_is_reported_as_a_refusal() {
     let mut harness = Harness::acquiring(2_000);
     let (attempt, command) = harness.single_message_at(0);
@@ -585,99 +497,11 @@ fn exceeding_the_wait_limit_is_reported_as_a_refusal() {
 }
 
 #[test]
-fn a_request_timeout_is_reported_as_a_fault_not_a_refusal() {
-    let mut harness = Harness::acquiring(0);
-    harness.at(0);
-    let mut failed_at = None;
-    for ms in (0..40_000).step_by(10) {
-        harness.at(ms);
-        for change in harness.changes() {
-            match change {
-                ClaimEvent::Failed(Error::Fault(fault)) => {
-                    assert!(!fault.surely_not_applied());
-                    failed_at = Some(ms);
-                }
-                ClaimEvent::Over(outcome) => {
-                    assert!(outcome.is_err());
-                    assert_eq!(
-                        failed_at,
-                        Some(10_000),
-                        "reported at the timeout, cancelled in the background"
-                    );
-                    assert!(harness.claims.is_empty());
-                    return;
-                }
-                other => panic!("{other:?}"),
-            }
-        }
-    }
-    panic!("failed at {failed_at:?}, never over");
-}
-
-#[test]
 fn an_unsent_acquire_ends_without_contacting_the_server() {
     let mut harness = Harness::acquiring(0);
     harness.claims.give_up(KEY, harness.now);
     assert_eq!(harness.changes(), [ClaimEvent::Over(Ok(false))]);
     assert_eq!(harness.at(0), []);
-}
-
-#[test]
-fn the_cancel_of_a_dropped_acquire_is_retried_until_confirmed() {
-    let mut harness = Harness::acquiring(60_000);
-    let (attempt, command) = harness.single_message_at(0);
-    harness.answer(attempt, acquired(&command, WAITING, TTL));
-    harness.claims.give_up(KEY, at(20));
-    let (cancel, _) = harness.single_message_at(20);
-    assert_eq!(harness.answer(cancel, failed(unknown())), []);
-    let (_, (cancel, command)) = harness.next_message();
-    assert!(matches!(command, Command::Cancel { .. }));
-    let changes = harness.answer(cancel, Reply::Cancelled { was_live: true });
-    assert_eq!(changes, [ClaimEvent::Over(Ok(true))]);
-}
-
-#[test]
-fn a_release_is_retried_until_the_lease_must_have_expired() {
-    let mut harness = Harness::holding();
-    harness.claims.give_up(KEY, at(0));
-    harness.changes();
-    let mut sent = 0;
-    for ms in 0..60_000 {
-        sent += harness.at(ms).len();
-        if let Some(change) = harness.changes().pop() {
-            assert!(matches!(change, ClaimEvent::Over(Err(_))), "{change:?}");
-            assert_eq!(ms, TTL + 10_000);
-            assert!(sent > 3, "{sent}");
-            return;
-        }
-    }
-    panic!("never given up");
-}
-
-#[test]
-fn a_release_is_retried_after_a_fault() {
-    let mut harness = Harness::holding();
-    harness.claims.give_up(KEY, at(0));
-    let (release, _) = harness.single_message_at(0);
-    harness.changes();
-    assert_eq!(harness.answer(release, failed(unknown())), []);
-    let (_, (release, command)) = harness.next_message();
-    assert!(matches!(command, Command::Release { .. }), "{command:?}");
-    let changes = harness.answer(release, Reply::Released { was_held: true });
-    assert_eq!(changes, [ClaimEvent::Over(Ok(true))]);
-}
-
-#[test]
-fn a_lease_is_released_by_request_id_if_the_principal_has_changed() {
-    let mut harness = Harness::holding();
-    harness.claims.give_up(KEY, at(0));
-    let (release, _) = harness.single_message_at(0);
-    harness.changes();
-    assert_eq!(harness.answer(release, failed(Refusal::NotOwner { token: token(5) })), []);
-    let (_, (cancel, command)) = harness.next_message();
-    assert!(matches!(command, Command::Cancel { .. }), "{command:?}");
-    let changes = harness.answer(cancel, Reply::Cancelled { was_live: true });
-    assert_eq!(changes, [ClaimEvent::Over(Ok(true))]);
 }
 
 #[test]
@@ -715,14 +539,6 @@ fn releasing_an_already_ended_claim_is_not_retried() {
     let (attempt, _) = harness.single_message_at(20);
     let changes = harness.answer(attempt, failed(Refusal::TokenNotFound { token: token(5) }));
     assert_eq!(changes, [ClaimEvent::Over(Ok(false))]);
-}
-
-#[test]
-fn leave_ends_a_claim_locally_without_sending_a_request() {
-    let mut harness = Harness::holding();
-    harness.claims.leave(KEY, at(20));
-    assert_eq!(harness.changes(), [ClaimEvent::Over(Ok(false))]);
-    assert_eq!(harness.at(TTL), []);
 }
 
 #[test]

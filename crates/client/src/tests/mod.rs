@@ -3,7 +3,7 @@
 mod addresses;
 mod claims;
 mod fenced;
-mod safety;
+mod lifecycle;
 mod session;
 pub(crate) mod support;
 mod unary;

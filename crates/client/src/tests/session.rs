@@ -5,13 +5,12 @@ use std::time::Duration;
 
 use super::support::fake_lease::{CLUSTER_ID, FakeCluster};
 use super::support::{ManualClock, advance_clock_until, client, ms, until, within};
-use crate::lease::message::{Command, Reply};
+use crate::lease::message::Command;
 use crate::{Error, LeaseState, LostReason};
 use futures_util::FutureExt;
 use leasehold_clock::Clock;
 use leasehold_types::{
-    Acquire, Caller, EndReason, Fault, Holder, LeaseTtl, Refusal, RequestId, ResourceName,
-    WaitLimit,
+    Acquire, Caller, Fault, Holder, LeaseTtl, Refusal, RequestId, ResourceName, WaitLimit,
 };
 
 const TTL: Duration = Duration::from_secs(9);
@@ -41,60 +40,6 @@ async fn renew(cluster: &FakeCluster, clock: &ManualClock) {
     let before = cluster.renewals().len();
     clock.advance(TTL / 3);
     until("a renewal", || some_if(cluster.renewals().len() > before)).await;
-}
-
-#[tokio::test]
-async fn a_lease_is_acquired_renewed_and_released() {
-    let (cluster, clock) = FakeCluster::start(1).await;
-    let client = client(cluster.endpoints(), &clock);
-    let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
-    assert_eq!((guard.resource(), guard.token().get(), guard.ttl()), ("r", 1, TTL));
-    assert_eq!(guard.cluster_id(), CLUSTER_ID);
-    let bound = guard.bound();
-    renew(&cluster, &clock).await;
-    until("the validity is extended", || some_if(guard.bound() != bound)).await;
-    assert_eq!(guard.check().unwrap().get(), 1);
-    within(guard.release()).await.unwrap();
-    assert!(cluster.is_free("r"));
-}
-
-#[tokio::test]
-async fn dropping_a_guard_releases_the_lease() {
-    let (cluster, clock) = FakeCluster::start(1).await;
-    let client = client(cluster.endpoints(), &clock);
-    drop(within(client.acquire("r").ttl(TTL)).await.unwrap());
-    until("the release", || some_if(cluster.is_free("r"))).await;
-    assert!(matches!(cluster.ends()[..], [Command::Release { .. }]));
-}
-
-#[tokio::test]
-async fn close_ends_all_claims_and_applies_the_lock_delay_only_to_held_leases() {
-    let (cluster, clock) = FakeCluster::start(1).await;
-    let client = client(cluster.endpoints(), &clock);
-    let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
-    let waiter = tokio::spawn(client.acquire("r").shared().wait(Duration::MAX).into_future());
-    until("the wait", || some_if(cluster.acquires().len() == 2)).await;
-    within(client.close()).await.unwrap();
-    assert!(matches!(
-        cluster.ends()[..],
-        [Command::Release { work_stopped: false, .. }, Command::Cancel { work_stopped: true, .. }]
-    ));
-    assert_eq!(guard.check(), Err(LostReason::Released));
-    assert_eq!(within(waiter).await.unwrap().unwrap_err(), Error::Closed);
-    assert_eq!(within(client.acquire("later")).await.unwrap_err(), Error::Closed);
-    within(client.close()).await.unwrap();
-}
-
-#[tokio::test]
-async fn flush_waits_for_pending_releases_and_keeps_held_leases() {
-    let (cluster, clock) = FakeCluster::start(1).await;
-    let client = client(cluster.endpoints(), &clock);
-    let kept = within(client.acquire("kept").ttl(TTL)).await.unwrap();
-    let ended = within(client.acquire("ended").ttl(TTL)).await.unwrap();
-    drop(ended.end(true));
-    assert_eq!(ended.check(), Err(LostReason::Released));
-    within(client.flush()).await.unwrap();
-    assert!(cluster.is_free("ended") && !cluster.is_free("kept") && kept.check().is_ok());
 }
 
 #[tokio::test]
@@ -227,60 +172,6 @@ async fn a_campaign_sends_its_options_and_numbers_its_note_updates() {
 }
 
 #[tokio::test]
-async fn a_release_that_fails_is_retried() {
-    let (cluster, clock) = FakeCluster::start(2).await;
-    let client = client(cluster.endpoints(), &clock);
-    let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
-    cluster.lead(0);
-    let release = tokio::spawn(guard.release());
-    advance_clock_until("refused releases", &clock, STEP, || some_if(cluster.ends().len() > 2))
-        .await;
-    cluster.lead(1);
-    advance_clock_until("the release", &clock, STEP, || some_if(release.is_finished())).await;
-    within(release).await.unwrap().unwrap();
-}
-
-#[tokio::test]
-async fn an_acquire_that_is_dropped_before_the_session_receives_it_is_never_sent() {
-    let (cluster, clock) = FakeCluster::start(1).await;
-    let client = client(cluster.endpoints(), &clock);
-    assert!(client.acquire("dropped").into_future().now_or_never().is_none());
-    within(within(client.acquire("later")).await.unwrap().release()).await.unwrap();
-    assert_eq!(cluster.grants("dropped"), 0);
-}
-
-#[tokio::test]
-async fn dropping_a_pending_acquire_cancels_it() {
-    let (cluster, clock) = FakeCluster::start(1).await;
-    cluster.apply(&rival_acquire("r", 9, 0));
-    let client = client(cluster.endpoints(), &clock);
-    let pending = tokio::spawn(client.acquire("r").ttl(TTL).wait(TTL).into_future());
-    let id = until("the acquire", || cluster.acquires().first().copied()).await;
-    pending.abort();
-    until("the cancel", || {
-        some_if(cluster.ends() == [Command::Cancel { request: id, work_stopped: true }])
-    })
-    .await;
-}
-
-#[tokio::test]
-async fn a_retry_after_a_lost_response_keeps_the_request_id_and_the_original_deadline() {
-    let (cluster, clock) = FakeCluster::start(1).await;
-    let client = client(cluster.endpoints(), &clock);
-    cluster.inject_fault(1, |faults| faults.answers_to_lose = 1);
-    let pending = tokio::spawn(client.acquire("r").ttl(TTL).into_future());
-    until("the first attempt", || some_if(cluster.acquires().len() == 1)).await;
-    let granted = clock.read();
-    advance_clock_until("an answer", &clock, STEP, || some_if(pending.is_finished())).await;
-    let guard = within(pending).await.unwrap().unwrap();
-    let ids = cluster.acquires();
-    assert!(ids.len() >= 2 && ids.iter().all(|id| *id == ids[0]), "{ids:?}");
-    assert_eq!(cluster.grants("r"), 1);
-    let most = TTL.saturating_sub(clock.read().holder_elapsed_since(&granted));
-    assert!(guard.bound().remaining(&clock.read()) <= most, "not counted from the retry");
-}
-
-#[tokio::test]
 async fn a_claim_keeps_its_request_id_when_retried_on_another_node() {
     let (cluster, clock) = FakeCluster::start(2).await;
     cluster.advertise_leader("leader.invalid:1");
@@ -303,41 +194,6 @@ async fn a_claim_keeps_its_request_id_when_retried_on_another_node() {
 }
 
 #[tokio::test]
-async fn a_delayed_attempt_is_not_granted_after_a_refusal() {
-    let (cluster, clock) = FakeCluster::start(1).await;
-    let client = client(cluster.endpoints(), &clock);
-    cluster.inject_fault(1, |faults| faults.acquires_to_hold_back = 1);
-    let pending = tokio::spawn(client.acquire("r").ttl(TTL).into_future());
-    until("the first attempt", || some_if(cluster.acquires().len() == 1)).await;
-    cluster.apply(&rival_acquire("r", 9, 0));
-    advance_clock_until("an answer", &clock, STEP, || some_if(pending.is_finished())).await;
-    let no = within(pending).await.unwrap().unwrap_err();
-    assert!(matches!(no, Error::Refused(Refusal::Held { .. })), "{no}");
-    assert_eq!(
-        cluster.ends(),
-        [Command::Cancel { request: cluster.acquires()[0], work_stopped: true }],
-        "cancelled before the refusal was reported"
-    );
-    cluster.apply(&Command::Cancel { request: RequestId::from_bytes([9; 16]), work_stopped: true });
-    let answers = cluster.apply_held_back();
-    assert!(matches!(answers[..], [Reply::Failed { .. }]), "{answers:?}");
-    assert!(cluster.is_free("r"));
-}
-
-#[tokio::test]
-async fn the_next_renewal_discovers_a_grant_whose_push_was_lost() {
-    let (cluster, clock) = FakeCluster::start(1).await;
-    cluster.inject_fault(1, |faults| faults.no_pushes = true);
-    cluster.apply(&rival_acquire("r", 9, 0));
-    let client = client(cluster.endpoints(), &clock);
-    let pending = tokio::spawn(client.acquire("r").ttl(TTL).wait(TTL * 10).into_future());
-    until("the claim waits", || some_if(cluster.acquires().len() == 1)).await;
-    cluster.apply(&Command::Cancel { request: RequestId::from_bytes([9; 16]), work_stopped: true });
-    advance_clock_until("the grant", &clock, STEP, || some_if(pending.is_finished())).await;
-    assert_eq!(within(pending).await.unwrap().unwrap().token().get(), 2);
-}
-
-#[tokio::test]
 async fn a_pushed_grant_without_a_proof_is_renewed_before_acquire_returns() {
     let (cluster, clock) = FakeCluster::start(1).await;
     cluster.apply(&rival_acquire("r", 9, 0));
@@ -352,91 +208,6 @@ async fn a_pushed_grant_without_a_proof_is_renewed_before_acquire_returns() {
     let guard = within(pending).await.unwrap().unwrap();
     assert_eq!(guard.token().get(), 2);
     assert_eq!(cluster.renewals(), [cluster.acquires()]);
-}
-
-#[tokio::test]
-async fn an_outage_makes_a_lease_uncertain_then_lost_and_it_is_released_afterwards() {
-    let (cluster, clock) = FakeCluster::start(2).await;
-    let client = client(cluster.endpoints(), &clock);
-    let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
-    let bound = guard.bound();
-    let lost = {
-        let mut changes = guard.changes();
-        tokio::spawn(async move {
-            let mut seen = Vec::new();
-            while changes.changed().await.is_ok() {
-                let state = *changes.borrow_and_update();
-                seen.push(state);
-                if !state.may_act() {
-                    break;
-                }
-            }
-            seen
-        })
-    };
-    for node in [1, 2] {
-        cluster.inject_fault(node, |faults| faults.mute = true);
-    }
-    advance_clock_until("the loss", &clock, STEP, || {
-        let state = guard.state();
-        assert_eq!(state.may_act(), !bound.has_come(&clock.read()), "at the bound, not later");
-        some_if(!state.may_act())
-    })
-    .await;
-    assert_eq!(within(guard.lost()).await, LostReason::ValidityExpired);
-    assert_eq!(guard.check(), Err(LostReason::ValidityExpired));
-    let seen = within(lost).await.unwrap();
-    assert!(
-        matches!(
-            seen[..],
-            [LeaseState::Uncertain { .. }, LeaseState::Stopping { .. }, LeaseState::Lost { .. }]
-        ),
-        "{seen:?}"
-    );
-    for node in [1, 2] {
-        cluster.inject_fault(node, |faults| faults.mute = false);
-    }
-    advance_clock_until("the release of the lost lease", &clock, STEP, || {
-        some_if(matches!(cluster.ends().last(), Some(Command::Release { .. })))
-    })
-    .await;
-    assert_eq!(guard.check(), Err(LostReason::ValidityExpired), "once lost, always lost");
-}
-
-#[tokio::test]
-async fn the_next_lease_check_detects_a_suspend_without_a_timer() {
-    let (cluster, clock) = FakeCluster::start(1).await;
-    let client = client(cluster.endpoints(), &clock);
-    let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
-    assert!(guard.check().is_ok());
-    clock.suspend(TTL);
-    assert_eq!(guard.check(), Err(LostReason::ValidityExpired));
-}
-
-#[tokio::test]
-async fn the_lost_future_resolves_when_the_lease_expires() {
-    let (cluster, clock) = FakeCluster::start(1).await;
-    let client = client(cluster.endpoints(), &clock);
-    let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
-    let waiting = guard.lost();
-    tokio::pin!(waiting);
-    tokio::select! {
-        biased;
-        reason = &mut waiting => panic!("{reason}"),
-        () = tokio::task::yield_now() => {}
-    }
-    clock.suspend(TTL);
-    assert_eq!(within(waiting).await, LostReason::ValidityExpired);
-}
-
-#[tokio::test]
-async fn a_lease_ended_by_another_client_is_lost_with_that_reason() {
-    let (cluster, clock) = FakeCluster::start(1).await;
-    let client = client(cluster.endpoints(), &clock);
-    let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
-    cluster.apply(&Command::Cancel { request: cluster.acquires()[0], work_stopped: true });
-    clock.advance(TTL / 3);
-    assert_eq!(within(guard.lost()).await, LostReason::Ended(EndReason::Cancelled));
 }
 
 #[tokio::test]
@@ -573,32 +344,6 @@ async fn the_client_abandons_a_partitioned_leader_that_still_responds() {
 }
 
 #[tokio::test]
-async fn a_lease_survives_a_reconnect() {
-    let (cluster, clock) = FakeCluster::start(1).await;
-    let client = client(cluster.endpoints(), &clock);
-    let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
-    for _ in 0..3 {
-        cluster.break_streams(1);
-        until("a new stream", || some_if(cluster.streams(1) == 1)).await;
-        renew(&cluster, &clock).await;
-    }
-    assert!(guard.check().is_ok());
-}
-
-#[tokio::test]
-async fn duplicate_responses_change_nothing() {
-    let (cluster, clock) = FakeCluster::start(1).await;
-    cluster.inject_fault(1, |faults| faults.twice = true);
-    let client = client(cluster.endpoints(), &clock);
-    let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
-    for _ in 0..3 {
-        renew(&cluster, &clock).await;
-    }
-    within(guard.release()).await.unwrap();
-    assert_eq!(cluster.grants("r"), 1);
-}
-
-#[tokio::test]
 async fn the_refusal_for_a_held_resource_includes_the_holder() {
     let (cluster, clock) = FakeCluster::start(1).await;
     cluster.apply(&rival_acquire("r", 9, 0));
@@ -712,30 +457,6 @@ async fn a_guard_outlives_its_client() {
     drop(guard);
     until("the release", || some_if(cluster.is_free("r"))).await;
     until("the task ends and its stream closes", || some_if(cluster.streams(1) == 0)).await;
-}
-
-#[tokio::test]
-async fn leave_stops_renewals_without_releasing_the_lease() {
-    let (cluster, clock) = FakeCluster::start(1).await;
-    let client = client(cluster.endpoints(), &clock);
-    let bound = within(client.acquire("r").ttl(TTL)).await.unwrap().leave();
-    assert!(!bound.has_come(&clock.read()));
-    drop(client);
-    until("the task ends and its stream closes", || some_if(cluster.streams(1) == 0)).await;
-    assert_eq!(cluster.holder("r"), Some(1));
-    assert_eq!((cluster.ends(), cluster.renewals()), (vec![], vec![]));
-}
-
-#[tokio::test]
-async fn waiters_of_two_clients_are_served_in_turn() {
-    let (cluster, clock) = FakeCluster::start(2).await;
-    let (one, two) = (client(cluster.endpoints(), &clock), client(cluster.endpoints(), &clock));
-    let guard = one.acquire("r").ttl(TTL).await.unwrap();
-    let pending = tokio::spawn(two.acquire("r").ttl(TTL).wait(TTL).into_future());
-    until("the second waits", || some_if(cluster.acquires().len() == 2)).await;
-    drop(guard);
-    advance_clock_until("the second holds", &clock, ms(5), || some_if(pending.is_finished())).await;
-    assert_eq!(within(pending).await.unwrap().unwrap().token().get(), 2);
 }
 
 #[tokio::test]

@@ -1,4 +1,5 @@
-//! A fake lease cluster that serves gRPC on loopback. The test chooses the faults of each node.
+//! A fake lease cluster that serves gRPC on loopback or in memory. The test chooses the faults of
+//! each node.
 //!
 //! All nodes share one clock, which the test sets, and one simple [`Model`] per resource.
 
@@ -8,6 +9,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use crate::ClientConfig;
 use crate::lease::message::{Command, Reply};
 use futures_util::{Stream, StreamExt};
 use leasehold_api::pb::lease::v1 as pb;
@@ -21,10 +23,11 @@ use leasehold_types::{Address, Caller, Fault, RequestId};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
+use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::model::Model;
-use super::plain::ManualClock;
+use super::plain::{InMemory, ManualClock, SequentialRandom};
 use super::wire::{command, renew_response, response};
 
 pub const CLUSTER_ID: &str = "test-cluster";
@@ -38,16 +41,10 @@ pub struct Faults {
     pub slow: bool,
     /// The number of responses to drop. Their commands are still applied.
     pub answers_to_lose: u32,
-    /// The number of Acquires to hold back until [`FakeCluster::apply_held_back`] applies them.
-    pub acquires_to_hold_back: u32,
     /// Answers every request with "outcome unknown", like a leader that cannot reach a majority.
     pub cut_off: bool,
-    /// Sends every response twice.
-    pub twice: bool,
     /// Redirects requests to the leader instead of forwarding them.
     pub does_not_forward: bool,
-    /// Does not push grant events.
-    pub no_pushes: bool,
     /// Refuses new streams.
     pub down: bool,
 }
@@ -66,12 +63,19 @@ struct Shared {
     log: Vec<ReceivedCommand>,
     leader: u64,
     nodes: BTreeMap<u64, Node>,
-    held_back: Vec<Command>,
     /// Reported as the leader's address, instead of the true one.
     advertised_leader: Option<String>,
     watches: VecDeque<Vec<Result<pb::WatchResponse, Status>>>,
     watched: Vec<pb::WatchRequest>,
     notes: Vec<(String, u64)>,
+    /// If set, the test serves the sessions. These are the new ones.
+    sessions: Option<Vec<Session>>,
+}
+
+/// The node's end of a Session stream, after the welcome message.
+pub struct Session {
+    pub requests: Streaming<pb::SessionRequest>,
+    pub responses: mpsc::Sender<Result<pb::SessionResponse, Status>>,
 }
 
 #[derive(Default)]
@@ -117,6 +121,30 @@ impl FakeCluster {
         cluster
     }
 
+    /// A cluster of one node without sockets or tasks, for tests in virtual time. Also returns the
+    /// configuration of a client. The test must serve the [sessions](Self::take_sessions).
+    pub fn in_memory(clock: &Arc<ManualClock>) -> (Self, ClientConfig) {
+        let nodes = [(1, Node { address: "node:1".into(), ..Node::default() })].into();
+        let shared = Shared { leader: 1, nodes, sessions: Some(Vec::new()), ..Shared::default() };
+        let shared = Arc::new(Mutex::new(shared));
+        let cluster = Self { clock: clock.clone(), cluster_id: CLUSTER_ID.into(), shared };
+        let service = FakeNode { node: 1, cluster: cluster.clone() };
+        let routes = Routes::new(ClusterServiceServer::new(service.clone()))
+            .add_service(LeaseServiceServer::new(service));
+        let config = ClientConfig {
+            endpoints: cluster.endpoints(),
+            connector: Arc::new(InMemory(leasehold_net::channel(routes))),
+            clock: clock.clone(),
+            random: Arc::new(SequentialRandom::default()),
+            ..ClientConfig::default()
+        };
+        (cluster, config)
+    }
+
+    pub fn take_sessions(&self) -> Vec<Session> {
+        self.shared.lock().sessions.replace(Vec::new()).expect("an in-memory cluster")
+    }
+
     pub fn endpoints(&self) -> Vec<String> {
         self.shared.lock().nodes.values().map(|node| node.address.clone()).collect()
     }
@@ -149,12 +177,6 @@ impl FakeCluster {
     /// Makes all nodes report this address as the leader's.
     pub fn advertise_leader(&self, address: &str) {
         self.shared.lock().advertised_leader = Some(address.into());
-    }
-
-    /// Applies the Acquires that were held back, like a paused node that runs again.
-    pub fn apply_held_back(&self) -> Vec<Reply> {
-        let held_back = std::mem::take(&mut self.shared.lock().held_back);
-        held_back.iter().map(|command| self.apply(command)).collect()
     }
 
     /// Applies a command directly, without a client and without faults.
@@ -268,11 +290,6 @@ impl FakeCluster {
             let problem = Problem::from(Fault::NoLeader { leader_address });
             return Some(Reply::Failed { problem, retry_after: None });
         }
-        if matches!(command, Command::Acquire(_)) && faults.acquires_to_hold_back > 0 {
-            faults.acquires_to_hold_back -= 1;
-            shared.held_back.push(command);
-            return None;
-        }
         let lost = faults.answers_to_lose > 0;
         faults.answers_to_lose = faults.answers_to_lose.saturating_sub(1);
         let answer = shared.apply(&command, now);
@@ -328,7 +345,7 @@ impl Shared {
                 ..pb::Event::default()
             };
             let message = Some(pb::session_response::Message::Pushed(Box::new(event)));
-            for node in self.nodes.values().filter(|node| !node.faults.no_pushes) {
+            for node in self.nodes.values() {
                 for stream in &node.streams {
                     let push = pb::SessionResponse { attempt: 0, message: message.clone() };
                     let _ = stream.try_send(Ok(push));
@@ -378,16 +395,21 @@ impl LeaseService for FakeNode {
             }
             let welcome = self.cluster.welcome(&shared, self.node);
             sender.try_send(Ok(welcome)).expect("room");
+            if let Some(sessions) = &mut shared.sessions {
+                sessions.push(Session { requests: request.into_inner(), responses: sender });
+                return Ok(Response::new(Box::pin(ReceiverStream::new(answers))));
+            }
             shared.nodes.get_mut(&self.node).expect("a node").streams.push(sender);
         }
         let (node, mut requests) = (self.clone(), request.into_inner());
         tokio::spawn(async move {
             while let Some(Ok(request)) = requests.next().await {
                 let Some(sender) = weak.upgrade() else { return };
-                let answers = node.answers(request);
+                let (attempt, answer) =
+                    (request.attempt, node.cluster.take(node.node, command(request)));
                 node.wait_while_slow().await;
-                for answer in answers {
-                    let _ = sender.send(Ok(answer)).await;
+                if let Some(answer) = answer {
+                    let _ = sender.send(Ok(response(attempt, answer))).await;
                 }
             }
         });
@@ -499,13 +521,6 @@ impl LeaseService for FakeNode {
 }
 
 impl FakeNode {
-    fn answers(&self, request: pb::SessionRequest) -> Vec<pb::SessionResponse> {
-        let (attempt, command) = (request.attempt, command(request));
-        let Some(answer) = self.cluster.take(self.node, command) else { return Vec::new() };
-        let twice = self.cluster.shared.lock().nodes[&self.node].faults.twice;
-        vec![response(attempt, answer); if twice { 2 } else { 1 }]
-    }
-
     async fn wait_while_slow(&self) {
         let is_slow = || self.cluster.shared.lock().nodes[&self.node].faults.slow;
         super::until("the slowness ends", || (!is_slow()).then_some(())).await;

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use crate::lease::message::{Command, Reply};
 use leasehold_api::Problem;
 use leasehold_types::{
-    Acquire, ClaimAnswer, EndReason, FencingToken, HeldBy, LeaseKind, Refusal, RequestId, Standing,
+    Acquire, ClaimAnswer, EndReason, FencingToken, GrantProof, HeldBy, LeaseKind, Refusal,
+    RequestId, Standing,
 };
 
 #[derive(Clone, Debug)]
@@ -55,8 +56,14 @@ impl Model {
         self.claims.iter().find_map(|claim| claim.token)
     }
 
-    pub fn is_free(&self) -> bool {
-        self.claims.is_empty()
+    pub fn end_reason(&self, id: RequestId) -> Option<EndReason> {
+        self.ended.get(&id).copied()
+    }
+
+    pub fn force_release(&mut self) {
+        if let Some(id) = self.granted.last() {
+            self.end(*id, EndReason::Forced);
+        }
     }
 
     pub fn apply(&mut self, command: &Command) -> Reply {
@@ -71,9 +78,11 @@ impl Model {
             Command::Release { token, .. } => {
                 let id = self.claims.iter().find(|claim| claim.token == Some(*token));
                 let id = id.map(|claim| claim.ask.request);
-                Reply::Released { was_held: id.is_some_and(|id| self.end(id)) }
+                Reply::Released { was_held: id.is_some_and(|id| self.end(id, EndReason::Released)) }
             }
-            Command::Cancel { request: id, .. } => Reply::Cancelled { was_live: self.end(*id) },
+            Command::Cancel { request: id, .. } => {
+                Reply::Cancelled { was_live: self.end(*id, EndReason::Cancelled) }
+            }
         }
     }
 
@@ -115,10 +124,10 @@ impl Model {
         Ok(self.answer(id).expect("it is there"))
     }
 
-    fn end(&mut self, id: RequestId) -> bool {
+    fn end(&mut self, id: RequestId, why: EndReason) -> bool {
         let before = self.claims.len();
         self.claims.retain(|claim| claim.ask.request != id);
-        self.ended.entry(id).or_insert(EndReason::Cancelled);
+        self.ended.entry(id).or_insert(why);
         self.grant_to_waiters();
         self.claims.len() < before
     }
@@ -133,7 +142,8 @@ impl Model {
         }
     }
 
-    fn answer(&self, id: RequestId) -> Option<ClaimAnswer> {
+    /// The state of a live claim.
+    pub fn answer(&self, id: RequestId) -> Option<ClaimAnswer> {
         let place = self.claims.iter().position(|claim| claim.ask.request == id)?;
         let claim = &self.claims[place];
         Some(ClaimAnswer {
@@ -146,7 +156,8 @@ impl Model {
                 None => Standing::Waiting { place: u64::try_from(place).expect("small") },
             },
             valid_for_ms: claim.deadline - self.now,
-            proof: None,
+            // The proof changes with the deadline.
+            proof: claim.token.and(GrantProof::from_optional(&[claim.deadline as u8; 20]).unwrap()),
             kind: claim.ask.terms.kind,
             slot: match (claim.ask.terms.kind, claim.token) {
                 (LeaseKind::Slot { of }, Some(token)) => {

@@ -1,4 +1,4 @@
-//! A clock and a source of random numbers for tests. They need no runtime.
+//! A clock, a connector and a source of random numbers for tests. They need no runtime.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -7,6 +7,8 @@ use parking_lot::Mutex;
 
 use crate::internal::Random;
 use leasehold_clock::{Clock, Reading};
+use leasehold_net::{Channel, Connecting, Connector};
+use tonic::transport::Endpoint;
 
 pub const fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
@@ -50,5 +52,19 @@ impl ManualClock {
 impl Clock for ManualClock {
     fn read(&self) -> Reading {
         *self.0.lock()
+    }
+}
+
+/// Connects every address to one in-memory service.
+#[derive(Debug)]
+pub struct InMemory(pub Channel);
+
+impl Connector for InMemory {
+    fn connect(&self, _: Endpoint) -> Connecting {
+        Box::pin(std::future::ready(Ok(self.0.clone())))
+    }
+
+    fn connect_lazily(&self, _: Endpoint) -> Channel {
+        self.0.clone()
     }
 }

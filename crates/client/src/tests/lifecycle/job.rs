@@ -1,0 +1,255 @@
+//! One acquire of the application, and the oracle for its result and its messages.
+
+use std::task::Context;
+
+use futures_util::FutureExt;
+use leasehold_api::Problem;
+use leasehold_types::{Acquire, EndReason, LeaseKind, Refusal, RequestId, Standing};
+
+use super::events::{End, Habit, Options};
+use super::lease::{Call, Lease, poll};
+use super::network::lease_time;
+use super::{Facts, REQUEST_TIMEOUT};
+use crate::tests::support::ms;
+use crate::{Client, Error, LeaseGuard, LostReason};
+
+const LOCK_DELAY: u64 = 7;
+
+pub struct Job {
+    options: Options,
+    client: Client,
+    asked_at: u64,
+    acquire_call: Call<Result<LeaseGuard, Error>>,
+    /// The latest request id that the client has sent.
+    pub request: Option<RequestId>,
+    pub lease: Option<Lease>,
+    is_refused: bool,
+    /// When the job stopped needing its claim. It then calls `flush`, unless it calls `close`.
+    over_at: Option<u64>,
+    flush_call: Call<Result<(), Error>>,
+}
+
+impl Job {
+    /// The holder name is `number`, which identifies the job's Acquires.
+    pub fn start(client: &Client, number: usize, options: Options, now: u64) -> Self {
+        let mut acquire = client
+            .acquire("r")
+            .holder(&number.to_string())
+            .note("note")
+            .ttl(ms(options.ttl))
+            .wait(ms(options.wait))
+            .lock_delay(ms(LOCK_DELAY))
+            .hold_at_least(ms(options.hold_at_least));
+        acquire = match options.kind {
+            LeaseKind::Exclusive => acquire,
+            LeaseKind::Shared => acquire.shared(),
+            LeaseKind::Slot { of } => acquire.slots(of.get()),
+        };
+        if let Some(notice) = options.notice {
+            acquire = acquire.notice(ms(notice));
+        }
+        if let Some(max_hold) = options.max_hold {
+            acquire = acquire.max_hold(ms(max_hold));
+        }
+        let mut call = acquire.into_future();
+        assert!((&mut call).now_or_never().is_none());
+        Self {
+            options,
+            client: client.clone(),
+            asked_at: now,
+            acquire_call: Some(call),
+            request: None,
+            lease: None,
+            is_refused: false,
+            over_at: None,
+            flush_call: None,
+        }
+    }
+
+    pub fn end(&mut self, end: End, facts: &Facts<'_>) {
+        if let Some(lease) = &mut self.lease {
+            lease.end(end, facts);
+        } else if self.acquire_call.take().is_some() {
+            facts.states.reach(match self.standing(facts) {
+                Some(Standing::Held { .. }) => "drop of a granted acquire",
+                Some(Standing::Waiting { .. }) => "drop of a waiting acquire",
+                None => "drop of an acquire without a claim",
+            });
+        }
+    }
+
+    /// Closes the client. The background task must run before time passes.
+    pub fn close(&mut self, facts: &Facts<'_>) {
+        let client = self.client.clone();
+        let mut call = async move { client.close().await }.boxed();
+        assert!((&mut call).now_or_never().is_none());
+        self.flush_call = Some(call);
+        self.over_at.get_or_insert(facts.now);
+        if let Some(lease) = &mut self.lease {
+            facts.states.reach_if(lease.lost.is_none(), "close with a lease");
+            lease.expect_loss(LostReason::Released);
+        }
+    }
+
+    pub fn on_acquire_sent(&mut self, sent: &Acquire, facts: &Facts<'_>) {
+        assert!(self.acquire_call.is_some() && !self.client.is_closed(), "an unwanted Acquire");
+        let (Options { kind, ttl, wait, hold_at_least, .. }, terms) = (self.options, &sent.terms);
+        assert_eq!((sent.ttl.as_ms(), terms.kind, terms.note.as_str()), (ttl, kind, "note"));
+        assert_eq!(
+            (terms.lock_delay.as_ms(), terms.hold_at_least.as_ms()),
+            (LOCK_DELAY, hold_at_least)
+        );
+        assert_eq!(sent.wait.is_none(), wait == 0);
+        assert!(
+            sent.wait.as_ms() <= 1
+                || facts.now + sent.wait.as_ms() <= self.asked_at + wait + facts.paused,
+            "a retry extends the wait"
+        );
+        if let Some(old) = self.request.replace(sent.request).filter(|old| *old != sent.request) {
+            facts.states.reach("new request id");
+            assert!(facts.cluster.end_reason(old).is_some(), "one acquire has two claims");
+        }
+    }
+
+    pub fn on_renewal_sent(&self, facts: &Facts<'_>) {
+        match &self.lease {
+            Some(lease) => lease.on_renewal_sent(facts),
+            None => assert!(
+                self.acquire_call.is_some() || self.standing(facts).is_none(),
+                "an unwanted claim is renewed"
+            ),
+        }
+    }
+
+    pub fn on_end_sent(&mut self, by_token: bool, work_stopped: bool, facts: &Facts<'_>) {
+        assert!(!by_token || self.options.kind != LeaseKind::Shared, "readers share their token");
+        // The background task cannot know that the guard still waits in the acquire's future.
+        let may_seem_used = self.options.habit == Habit::NeverAwaits
+            && (self.client.is_closed() || !facts.is_calm_for(facts.now - self.asked_at));
+        match &mut self.lease {
+            Some(lease) => lease.on_release_sent(work_stopped, facts),
+            None => assert!(work_stopped || may_seem_used, "an unused lease gets a lock-delay"),
+        }
+    }
+
+    /// Call this after the client has read a response. `valid_until` is the send time plus
+    /// `valid_for`.
+    pub fn on_response(
+        &mut self,
+        valid_until: Result<u64, &Problem>,
+        must_accept: bool,
+        facts: &Facts<'_>,
+    ) {
+        let Some(lease) = &mut self.lease else { return };
+        match (valid_until, lease.left(facts)) {
+            (Ok(until), Some(left)) if must_accept && lease.published().may_act() => {
+                let margin = self.options.ttl / 500 + 3;
+                assert!(ms(facts.now + margin) + left >= ms(until), "a renewal is ignored");
+            }
+            (Ok(until), None) if lease.lost == Some(LostReason::ValidityExpired) => {
+                facts.states.reach_if(until > facts.now, "renewal confirmed after the loss");
+            }
+            (Err(&Problem::Refusal(Refusal::Ended { why })), Some(_))
+                if must_accept || !lease.published().may_act() =>
+            {
+                facts
+                    .states
+                    .reach_if(why == EndReason::Forced, "renewal discovers a forced release");
+                lease.expect_loss(LostReason::Ended(why));
+            }
+            _ => {}
+        }
+    }
+
+    pub fn poll(&mut self, context: &mut Context<'_>, facts: &Facts<'_>) {
+        if self.options.habit != Habit::NeverAwaits {
+            match poll(&mut self.acquire_call, context) {
+                Some(Ok(guard)) => self.lease = Some(Lease::new(guard, self.options, facts)),
+                Some(Err(error)) => self.on_failure(&error, facts),
+                None => {}
+            }
+        }
+        if let Some(lease) = &mut self.lease {
+            lease.poll(context, facts);
+        }
+        let is_over =
+            self.lease.as_ref().map_or(self.acquire_call.is_none(), |it| !it.published().may_act());
+        if is_over && self.over_at.is_none() {
+            let client = self.client.clone();
+            self.flush_call = Some(async move { client.flush().await }.boxed());
+            self.over_at = Some(facts.now);
+        }
+        if let Some(result) = poll(&mut self.flush_call, context) {
+            self.check_flush(&result, facts);
+        }
+    }
+
+    /// Call this when the background task is idle.
+    pub fn check(&self, facts: &Facts<'_>) {
+        if let Some(lease) = &self.lease {
+            lease.check(facts);
+        } else if self.is_refused {
+            assert_eq!(self.standing(facts), None, "a claim exists after its refusal");
+        } else if self.acquire_call.is_some() && self.options.habit != Habit::NeverAwaits {
+            assert!(
+                !self.client.is_closed() && !facts.is_overdue(self.deadline()),
+                "`acquire` still waits"
+            );
+            if facts.is_calm_for(facts.now - self.asked_at + REQUEST_TIMEOUT)
+                && facts.now > self.asked_at + 100
+            {
+                let is_waiting = matches!(self.standing(facts), Some(Standing::Waiting { .. }));
+                let is_wait_over = (self.asked_at + self.options.wait).abs_diff(facts.now) < 100;
+                assert!(
+                    is_waiting || is_wait_over || facts.now < facts.granted_at + 100,
+                    "`acquire` is slow without a fault"
+                );
+            }
+        }
+    }
+
+    fn on_failure(&mut self, error: &Error, facts: &Facts<'_>) {
+        let wait = self.options.wait;
+        self.is_refused = matches!(error, Error::Refused(_) | Error::WaitOver(_));
+        facts.states.reach(match error {
+            Error::Refused(Refusal::Held { .. } | Refusal::Ended { why: EndReason::Forced })
+                if wait == 0 =>
+            {
+                "refusal"
+            }
+            Error::WaitOver(_)
+                if wait > 0 && lease_time(facts.now) >= lease_time(self.asked_at) + wait =>
+            {
+                "wait over"
+            }
+            Error::Fault(fault) if facts.now >= self.deadline() => {
+                assert!(!fault.surely_not_applied() || self.standing(facts).is_none(), "{fault}");
+                "acquire times out"
+            }
+            Error::Closed if self.client.is_closed() => "acquire on a closed client",
+            _ => panic!("`acquire` failed after {} ms: {error:?}", facts.now - self.asked_at),
+        });
+    }
+
+    fn check_flush(&self, result: &Result<(), Error>, facts: &Facts<'_>) {
+        if result.is_err() {
+            facts.states.reach("flush times out");
+            return assert!(!facts.is_calm_for(3 * REQUEST_TIMEOUT), "{result:?} without a fault");
+        }
+        let is_left = matches!(self.lease, Some(Lease { end: Some((End::Leave, _)), .. }));
+        facts.states.reach_if(is_left, "leave");
+        let has_given_up = facts.now >= self.over_at.unwrap() + self.options.ttl + REQUEST_TIMEOUT;
+        assert!(
+            is_left || has_given_up || self.standing(facts).is_none(),
+            "a claim outlives `flush` or `close`"
+        );
+    }
+
+    fn standing(&self, facts: &Facts<'_>) -> Option<Standing> {
+        Some(facts.cluster.answer(self.request?)?.standing)
+    }
+
+    const fn deadline(&self) -> u64 {
+        self.asked_at + self.options.wait + REQUEST_TIMEOUT
+    }
+}
