@@ -11,8 +11,8 @@ use crate::{Error, LostReason};
 use leasehold_api::{Problem, RENEW_ITEMS_MAX};
 use leasehold_clock::Reading;
 use leasehold_types::{
-    Acquire, Caller, ClaimAnswer, EndReason, Fault, FencingToken, GrantProof, HeldBy, Holder,
-    LeaseTtl, Refusal, RequestId, ResourceName, Standing, WaitLimit,
+    AccessRefusal, Acquire, Caller, ClaimAnswer, EndReason, Fault, FencingToken, GrantProof,
+    HeldBy, Holder, LeaseTtl, Refusal, RequestId, ResourceName, Standing, WaitLimit,
 };
 
 use super::support::plain::{SequentialRandom, at};
@@ -384,6 +384,35 @@ fn a_refused_renewal_ends_the_lease() {
         assert_eq!(changes, [ClaimEvent::Lost(reason), ClaimEvent::Over(Ok(false))]);
         assert!(harness.claims.is_empty());
     }
+}
+
+#[test]
+fn a_lease_is_lost_if_its_request_id_was_granted_again_with_another_token() {
+    let mut harness = Harness::holding();
+    let (attempt, command) = harness.single_message_at(TTL / 3);
+    let changes = harness.answer(attempt, renewed(&command, held(6), TTL));
+    assert!(changes.contains(&ClaimEvent::Lost(LostReason::NotHolder)), "{changes:?}");
+}
+
+#[test]
+fn a_renewal_is_retried_after_a_malformed_response() {
+    for reply in [Reply::Renewed(vec![]), Reply::Released { was_held: true }] {
+        let mut harness = Harness::holding();
+        let (attempt, command) = harness.single_message_at(TTL / 3);
+        harness.answer(attempt, reply);
+        assert_eq!(harness.next_message().1.1, command);
+    }
+}
+
+#[test]
+fn a_denied_connection_fails_only_the_claims_that_were_never_sent() {
+    let (mut harness, unsent) = (Harness::acquiring(0), ClaimKey(2));
+    let (_, sent) = harness.single_message_at(0);
+    harness.ask(unsent, 0);
+    let denied = AccessRefusal::NotAuthenticated { why: "rotated".into() };
+    harness.claims.on_connect_failed(denied.clone().into(), harness.now);
+    assert_eq!(harness.claims.take_events()[0], (unsent, ClaimEvent::Failed(denied.into())));
+    assert_eq!(harness.next_message().1.1, sent);
 }
 
 #[test]

@@ -51,6 +51,8 @@ async fn writes_include_the_token_the_cluster_id_and_a_sequence_starting_at_one(
     assert!(log.iter().all(|write| write.token == 1 && write.cluster_id == CLUSTER_ID));
     assert!(log.iter().all(|write| write.resource == "r"));
     assert_eq!(store.value(), "ab");
+    within(fenced.delete("k")).await.unwrap();
+    assert_eq!(store.value(), "");
 }
 
 #[tokio::test]
@@ -83,6 +85,17 @@ async fn a_holder_can_write_between_the_stop_notice_and_lease_expiry() {
     within(client.fenced(&guard).put("k", "saved")).await.unwrap();
     assert!(guard.should_stop());
     within(guard.release()).await.unwrap();
+}
+
+#[tokio::test]
+async fn writes_carry_the_proof_of_the_latest_renewal() {
+    let Fixture { store, client, guard, clock, .. } = fixture().await;
+    let (fenced, first) = (client.fenced(&guard), guard.proof());
+    clock.advance(TTL / 3);
+    let latest = until("a new proof", || guard.proof().filter(|it| Some(*it) != first)).await;
+    within(fenced.once("today", async { Ok::<_, Error>(()) })).await.unwrap();
+    within(fenced.put("k", "a")).await.unwrap();
+    assert!(store.log().iter().all(|write| write.proof == leasehold_api::proof_to_wire(latest)));
 }
 
 #[tokio::test]
@@ -271,6 +284,7 @@ async fn writes_are_not_sent_after_the_lease_is_lost() {
     let fenced = client.fenced(&guard);
     clock.suspend(TTL);
     let lost = Error::Lost(LostReason::ValidityExpired);
+    assert_eq!((lost.reason(), lost.exit_code()), ("LEASE_LOST", 76));
     assert_eq!(within(fenced.put("k", "a")).await, Err(lost.clone()));
     assert_eq!(within(fenced.get("k")).await, Err(lost.clone()));
     assert_eq!(within(fenced.list("")).await, Err(lost));
@@ -394,13 +408,18 @@ async fn several_stores_are_used_only_if_they_have_the_same_database() {
         })
     };
     let token = FencingToken::new(5).unwrap();
-    within(client().unwrap().write_with("r", token, 1, vec![])).await.unwrap();
+    let running = client().unwrap();
+    within(running.write_with("r", token, 1, vec![])).await.unwrap();
     let written = [first.log(), second.log()].concat();
     assert_eq!(written.iter().map(|write| write.database_id).collect::<Vec<_>>(), [7]);
     second.set_database_id(8);
     let refused = within(client().unwrap().write_with("r", token, 2, vec![])).await;
     assert_eq!(refused, Err(Error::Store(StoreRefusal::WrongDatabase)));
     assert_eq!(first.log().len() + second.log().len(), 1, "nothing was sent");
+    first.set_database_id(8);
+    within(running.write_with("r", token, 2, vec![])).await.unwrap();
+    let written = [first.log(), second.log()].concat();
+    assert!(written.iter().all(|write| write.database_id == 7), "a client keeps its first id");
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 mod addresses;
 mod claims;
+mod environment;
 mod fenced;
 mod lifecycle;
 mod session;

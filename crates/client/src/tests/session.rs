@@ -122,6 +122,11 @@ async fn a_lease_set_applies_max_hold_and_stops_when_any_of_its_leases_ends() {
     assert_eq!(state(), (Err(LostReason::Released), true, true));
     clock.advance(STEP);
     assert!(set[0].should_stop() && set[2].should_stop());
+    assert_eq!(set.lost().now_or_never(), Some(LostReason::Released));
+    let request = set.get("c").unwrap().request_id();
+    cluster.apply(&Command::Cancel { request, work_stopped: true });
+    assert_eq!(within(set.release()).await, Err(Error::Lost(LostReason::NotHolder)));
+    assert!(cluster.is_free("a"));
 }
 
 #[tokio::test]
@@ -151,9 +156,35 @@ async fn acquire_all_has_one_wait_limit_and_starts_over_if_an_earlier_lease_is_l
 }
 
 #[tokio::test]
+async fn acquire_all_does_not_start_over_after_its_wait_limit() {
+    let (cluster, clock) = FakeCluster::start(1).await;
+    let client = client(cluster.endpoints(), &clock);
+    let mut all = client.acquire_all(["a", "b"]).ttl(TTL).into_future();
+    assert!((&mut all).now_or_never().is_none());
+    within(async { while !client.holds("a").await {} }).await;
+    clock.suspend(TTL * 95 / 100);
+    let error = within(all).await.unwrap_err();
+    assert_eq!((error.reason(), error.metadata()["resource"].as_str()), ("WAIT_OVER", "a"));
+    assert!(cluster.is_free("a") && cluster.is_free("b"));
+}
+
+#[tokio::test]
+async fn the_max_hold_of_a_set_counts_from_its_last_grant() {
+    let (cluster, clock) = FakeCluster::start(1).await;
+    cluster.apply(&rival_acquire("b", 9, 0));
+    let all = client(cluster.endpoints(), &clock).acquire_all(["a", "b"]);
+    let all = tokio::spawn(all.wait(Duration::MAX).max_hold(STEP).into_future());
+    until("the second claim", || some_if(cluster.acquires().len() == 2)).await;
+    clock.advance(STEP * 2);
+    cluster.apply(&Command::Cancel { request: RequestId::from_bytes([9; 16]), work_stopped: true });
+    assert!(!within(all).await.unwrap().unwrap().should_stop());
+    assert_eq!(cluster.grants("a"), 1);
+}
+
+#[tokio::test]
 async fn a_campaign_sends_its_options_and_numbers_its_note_updates() {
     let (cluster, clock) = FakeCluster::start(1).await;
-    let campaign = client(cluster.endpoints(), &clock).campaign("r");
+    let campaign = client(cluster.endpoints(), &clock).campaign("r").max_hold(STEP);
     let leader = within(campaign.ttl(TTL).holder("ann").note("a").lock_delay(ms(7))).await.unwrap();
     let Command::Acquire(Acquire { ttl, holder, terms, .. }) = &cluster.log()[0].command else {
         panic!()
@@ -167,6 +198,8 @@ async fn a_campaign_sends_its_options_and_numbers_its_note_updates() {
         within(leader.set_note(note)).await.unwrap();
     }
     assert_eq!(cluster.notes(), [("b".into(), 1), ("c".into(), 2)]);
+    clock.advance(STEP);
+    assert!(leader.should_stop());
     within(leader.resign()).await.unwrap();
     assert!(matches!(cluster.ends()[..], [Command::Release { work_stopped: true, .. }]));
 }
@@ -214,10 +247,10 @@ async fn a_pushed_grant_without_a_proof_is_renewed_before_acquire_returns() {
 async fn all_due_renewals_are_batched_in_one_message() {
     let (cluster, clock) = FakeCluster::start(1).await;
     let client = client(cluster.endpoints(), &clock);
-    let mut guards = Vec::new();
-    for at in 0..50 {
-        guards.push(within(client.acquire(&format!("r{at}")).ttl(TTL)).await.unwrap());
-    }
+    cluster.inject_fault(1, |faults| faults.no_pushes = true);
+    // More acquires than fit into the send queue.
+    let acquires = (0..260).map(|at| client.acquire(&format!("r{at}")).ttl(TTL).into_future());
+    let guards = within(futures_util::future::try_join_all(acquires)).await.unwrap();
     clock.advance(TTL / 3);
     let first = until("a renewal", || cluster.renewals().first().cloned()).await;
     assert_eq!(first.len(), guards.len());
@@ -392,6 +425,17 @@ async fn a_campaign_continues_if_its_maximum_wait_expires_during_an_outage() {
 }
 
 #[tokio::test]
+async fn a_campaign_queues_again_after_its_maximum_wait() {
+    let (cluster, clock) = FakeCluster::start(1).await;
+    cluster.apply(&rival_acquire("r", 9, 0));
+    let campaign = tokio::spawn(client(cluster.endpoints(), &clock).campaign("r").into_future());
+    until("the first request", || some_if(!cluster.acquires().is_empty())).await;
+    clock.advance(ms(WaitLimit::MAX.as_ms()));
+    advance_clock_until("the grant", &clock, ms(1), || some_if(campaign.is_finished())).await;
+    assert_ne!(campaign.await.unwrap().unwrap().request_id(), cluster.acquires()[0]);
+}
+
+#[tokio::test]
 async fn a_cluster_id_mismatch_blocks_new_claims_but_not_renewals() {
     let (mine, clock) = FakeCluster::start(1).await;
     let other = FakeCluster::start_with_id("another", 1, &clock).await;
@@ -471,5 +515,14 @@ async fn an_invalid_field_is_reported_before_any_request_is_sent() {
     assert_eq!(field(within(client.acquire("r").ttl(Duration::ZERO)).await.unwrap_err()), "ttl");
     assert_eq!(field(within(client.acquire("r").wait(TTL * 100_000)).await.unwrap_err()), "wait");
     assert_eq!(field(within(client.acquire("r").holder("a\nb")).await.unwrap_err()), "holder");
+    assert_eq!(field(within(client.acquire("r").max_hold(ms(0))).await.unwrap_err()), "max_hold");
+    let campaign = client.campaign("r").ttl(TTL).notice(TTL / 3 + ms(1));
+    assert_eq!(field(within(campaign).await.unwrap_err()), "notice");
+    for acquire in [client.acquire("r").shared(), client.acquire("r").wait(TTL)] {
+        assert_eq!(field(within(acquire.hold_at_least(TTL)).await.unwrap_err()), "hold_at_least");
+    }
+    for (names, expected) in [(&[][..], "resources"), (&["a", "b\n"], "resource")] {
+        assert_eq!(field(within(client.acquire_all(names)).await.unwrap_err()), expected);
+    }
     assert!(cluster.log().is_empty());
 }

@@ -42,6 +42,20 @@ async fn a_batch_renewal_returns_one_result_per_item() {
 }
 
 #[tokio::test]
+async fn a_renewal_fails_if_a_result_is_missing() {
+    let (cluster, clock) = FakeCluster::start(1).await;
+    // The fake cluster ignores tokens.
+    let answers = client(cluster.endpoints(), &clock).renew(&[token(1)], &[ID]).await;
+    assert!(answers.unwrap_err().to_string().contains("1 results for 2 items"));
+}
+
+#[test]
+fn a_listing_fails_if_its_page_token_does_not_advance() {
+    let next = |token: &str| crate::internal::next_page(&mut "b".into(), token.into()).ok();
+    assert_eq!(["a", "b", "c", ""].map(next), [None, None, Some(true), Some(false)]);
+}
+
+#[tokio::test]
 async fn an_empty_renewal_fails_with_an_invalid_field_error() {
     let (cluster, clock) = FakeCluster::start(1).await;
     let bad = client(cluster.endpoints(), &clock).renew(&[], &[]).await.unwrap_err();

@@ -59,6 +59,34 @@ async fn a_watch_interrupted_mid_batch_resumes_without_gaps_or_duplicates() {
     assert_eq!(requested_revisions(&cluster), [Some(10), Some(20), Some(22)]);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_watch_survives_repeated_hangs_and_long_outages() {
+    let (cluster, config) = FakeCluster::in_memory(&Default::default());
+    cluster.inject_fault(1, |faults| faults.watches_hang = true);
+    cluster.next_watch(vec![message(&[], 10)]);
+    let mut watch = Client::new(config).unwrap().watch("r", None).await.unwrap();
+    for after in [10, 20] {
+        assert!(tokio::time::timeout(ms(60_000), watch.next()).await.is_err());
+        cluster.next_watch(vec![message(&[after + 1], after + 10)]);
+        assert_eq!(within(watch.next()).await.unwrap().unwrap().revision, Revision(after + 1));
+        let request = cluster.watched().pop().unwrap();
+        assert_eq!((request.prefix.as_str(), request.after_revision), ("r", Some(after)));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_observer_reports_each_outage_and_then_the_unchanged_leader() {
+    let (cluster, config) = FakeCluster::in_memory(&Default::default());
+    let mut observer = Client::new(config).unwrap().observe("r");
+    for _ in 0..2 {
+        // The first reconnect succeeds, and the second does not.
+        (0..2).for_each(|_| cluster.next_watch(vec![message(&[], 1)]));
+        assert_eq!(within(observer.next()).await, Ok(None));
+        assert!(within(observer.next()).await.unwrap_err().is_outage());
+    }
+    assert!(cluster.watched().iter().all(|request| request.exact));
+}
+
 #[tokio::test]
 async fn watch_next_is_cancel_safe() {
     let (cluster, clock) = FakeCluster::start(1).await;

@@ -299,4 +299,18 @@ mod tests {
         let error = retrier.call(None, ask, |_| true).await.unwrap_err();
         assert!(matches!(error, Error::Fault(Fault::OutcomeUnknown { .. })), "{error}");
     }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_attempt_that_is_dropped_at_the_limit_makes_the_outcome_unknown() {
+        let (endpoints, request_timeout) = (vec!["127.0.0.1:1".into()], Duration::from_secs(60));
+        let config = ClientConfig { endpoints, request_timeout, ..Default::default() };
+        let retrier = Retrier::new(config.try_into().unwrap());
+        let answered_at = Instant::now() + request_timeout / 2;
+        let ask = |_| async {
+            tokio::time::sleep_until(answered_at).await;
+            Err::<(), _>(Fault::ShuttingDown.into())
+        };
+        let error = retrier.call(None, ask, |_| true).await.unwrap_err();
+        assert!(matches!(error, Error::Fault(Fault::OutcomeUnknown { .. })), "{error}");
+    }
 }

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use crate::ClientConfig;
 use crate::lease::message::{Command, Reply};
-use futures_util::{Stream, StreamExt};
+use futures_util::{Stream, StreamExt, stream};
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::cluster_service_server::{ClusterService, ClusterServiceServer};
 use leasehold_api::pb::lease::v1::lease_service_server::{LeaseService, LeaseServiceServer};
@@ -45,6 +45,10 @@ pub struct Faults {
     pub cut_off: bool,
     /// Redirects requests to the leader instead of forwarding them.
     pub does_not_forward: bool,
+    /// Keeps a watch open and silent after its last message.
+    pub watches_hang: bool,
+    /// Does not push grant events.
+    pub no_pushes: bool,
     /// Refuses new streams.
     pub down: bool,
 }
@@ -345,7 +349,7 @@ impl Shared {
                 ..pb::Event::default()
             };
             let message = Some(pb::session_response::Message::Pushed(Box::new(event)));
-            for node in self.nodes.values() {
+            for node in self.nodes.values().filter(|node| !node.faults.no_pushes) {
                 for stream in &node.streams {
                     let push = pb::SessionResponse { attempt: 0, message: message.clone() };
                     let _ = stream.try_send(Ok(push));
@@ -514,7 +518,10 @@ impl LeaseService for FakeNode {
         let mut shared = self.cluster.shared.lock();
         shared.watched.push(request.into_inner());
         match shared.watches.pop_front() {
-            Some(messages) => Ok(Response::new(Box::pin(futures_util::stream::iter(messages)))),
+            Some(messages) if shared.nodes[&self.node].faults.watches_hang => {
+                Ok(Response::new(stream::iter(messages).chain(stream::pending()).boxed()))
+            }
+            Some(messages) => Ok(Response::new(stream::iter(messages).boxed())),
             None => Err(Status::unavailable("no watch was scripted")),
         }
     }
