@@ -20,6 +20,9 @@ use crate::exit::{Exit, Failure, OTHER};
 use crate::lock::environment::OuterLease;
 use crate::output::{Format, Show, print_bytes, say};
 
+const HOLDERS_ARE_REFUSED: &str = "leasehold: the store refuses all existing leases: holders must \
+    acquire again; for shared leases, all readers of the resource must release first";
+
 /// Read and write the fenced store
 ///
 /// Every key belongs to a resource, and one lease protects all keys of its resource. A write needs
@@ -304,6 +307,7 @@ pub(crate) async fn run(common: &Common, args: &DataArgs) -> Result<Exit, Failur
         DataCommand::Restore { file, config, floor } => {
             let keys = restore(common, config, file, *floor).await?;
             common.output.show(&RestoreSummary { keys })?;
+            say(HOLDERS_ARE_REFUSED);
             Ok(Exit::Done)
         }
         DataCommand::ResetMark { resource } => {
@@ -318,10 +322,7 @@ pub(crate) async fn run(common: &Common, args: &DataArgs) -> Result<Exit, Failur
             let adoption = admin.adopt(&store, cluster).await?;
             common.output.show(&adoption)?;
             if adoption.refuses_holders {
-                say(
-                    "leasehold: the store refuses all existing leases: holders must acquire again; \
-                     for shared leases, all readers of the resource must release first",
-                );
+                say(HOLDERS_ARE_REFUSED);
             }
             say(
                 "leasehold: if the config of the store has another `cluster_id`, change it before \
