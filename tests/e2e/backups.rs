@@ -3,6 +3,8 @@
 use std::fs;
 use std::io::{self, Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::process::Stdio;
 use std::thread;
 use std::time::Duration;
@@ -30,6 +32,21 @@ async fn start() -> Cluster {
     cluster
 }
 
+/// Runs a backup whose reader stops early: for a store, after some chunks. The backup must fail.
+/// Returns false if it failed for another reason, because its timeout is short for a busy machine.
+fn stalls(cluster: &Cluster, kind: &str, timeout_ms: u64) -> bool {
+    let (reader, writer) = UnixStream::pair().unwrap();
+    let stdout = if kind == "data" { OwnedFd::from(writer).into() } else { blocked_pipe() };
+    let arguments = [kind, "backup", "-", &format!("--timeout={timeout_ms}ms")];
+    let backup = cluster.command(&arguments).stdout(stdout).stderr(Stdio::piped()).spawn().unwrap();
+    if kind == "data" {
+        io::copy(&mut (&reader).take(300_000), &mut io::sink()).unwrap();
+    }
+    let output = backup.wait_with_output().unwrap();
+    assert!(!output.status.success(), "{output:?}");
+    String::from_utf8_lossy(&output.stderr).contains("the write was blocked")
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn only_a_complete_stream_counts_as_a_backup_and_is_restored() {
     let mut cluster = start().await;
@@ -40,13 +57,22 @@ async fn only_a_complete_stream_counts_as_a_backup_and_is_restored() {
             let output = cluster.command(&[kind, "backup", "-"]).stdout(stdout).output().unwrap();
             assert_eq!(output.status.code(), Some(1), "{output:?}");
         }
-        let mut stalled = cluster.command(&[kind, "backup", "-", "--timeout=50ms"]);
-        assert!(!stalled.stdout(blocked_pipe()).output().unwrap().status.success());
+        assert!((0..8).any(|attempt| stalls(&cluster, kind, 50 << attempt)));
         sh(&cluster, 0, "leasehold cluster backup --local -");
         assert!(recorded() <= before);
         sh(&cluster, 0, &format!("leasehold {kind} backup /dev/stdout | cat > {kind}.backup"));
         assert!(recorded() > before);
+        // The limit on the file size leaves room for all but the last byte.
+        let script = format!(
+            "trap '' XFSZ; ulimit -f 4096; cat /dev/zero > full || true
+             head -c $(($(wc -c < full) - $(wc -c < {kind}.backup) + 1)) full > cut
+             leasehold {kind} backup - 2>&1 >> cut"
+        );
+        assert!(sh(&cluster, 1, &script).contains("stdout cannot be written"));
     }
+    // A failed backup must not replace the file that is restored below.
+    let script = "trap '' XFSZ; ulimit -f 1000; leasehold data backup data.backup 2>&1";
+    assert!(sh(&cluster, 1, script).contains("data.backup cannot be written"));
     cluster.kill_store();
     cluster.store().wipe().unwrap();
     let mut stalled = cluster.command(&["cluster", "restore", "-", "a:1", "--timeout=1ms"]);
