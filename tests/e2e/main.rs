@@ -22,6 +22,7 @@ mod logs;
 mod members;
 mod operators;
 mod other_cluster;
+mod procedures;
 mod recipes;
 mod restore;
 mod security;

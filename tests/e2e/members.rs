@@ -498,19 +498,3 @@ async fn two_wiped_members_of_three_form_a_new_cluster_only_with_a_grace_period(
     assert!(run_failing(&cluster, &init).await.contains("--grace-period"));
     run_ok(&cluster, &[&init[..], &["--grace-period=1m"]].concat()).await;
 }
-
-#[tokio::test]
-async fn init_requires_a_grace_period_if_the_store_has_seen_a_token() {
-    let mut cluster = Cluster::start(1).await;
-    let token = text(&cluster.cli(&["acquire", "job"]).await);
-    let put = cluster.cli(&["data", "put", "job", "key", "value", "--token", token.trim()]).await;
-    assert!(put.status.success(), "{put:?}");
-    let node = cluster.address(0).to_owned();
-    run_noop(&cluster, &["init", "--single", &node]).await;
-
-    cluster.start_wiped(0);
-    wait_for_status(&cluster, 0, |status| status.members.is_empty()).await;
-    assert!(text(&cluster.cli(&["status"]).await).contains("--grace-period"));
-    assert!(run_failing(&cluster, &["init", "--single", &node]).await.contains(token.trim()));
-    run_ok(&cluster, &["init", "--single", &node, "--grace-period=0s"]).await;
-}

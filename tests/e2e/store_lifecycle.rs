@@ -5,7 +5,7 @@ use std::fs;
 
 use futures_util::{StreamExt, stream};
 
-use crate::harness::timing::{status, wait_for_status};
+use crate::harness::timing::wait_for_status;
 use crate::harness::wire::{retry_until_definite, write};
 use crate::harness::{Cluster, Options, wait_for};
 
@@ -30,67 +30,18 @@ async fn wipe_store(cluster: &mut Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn init_binds_an_empty_store_only_before_any_grant_and_adopt_fences_old_tokens() {
-    let mut cluster = Cluster::start(1).await;
-    let init = format!("cluster init --single {}", cluster.address(0));
-    wipe_store(&mut cluster).await;
-    assert!(run(&cluster, 0, &init).await.contains("is bound"));
-    let old = acquire(&cluster, "job").await;
-    let adopt = format!("data adopt {}", status(&cluster, 0).await.cluster_id);
-    assert!(
-        !run(&cluster, 0, &adopt).await.contains("acquire again"),
-        "the store has lost nothing"
-    );
-    run(&cluster, 73, &format!("data fence job --token {}", old - 1)).await;
-    run(&cluster, 0, &format!("data put job key value --token {old}")).await;
-
-    wipe_store(&mut cluster).await;
-    assert!(run(&cluster, 0, &init).await.contains("unbound"));
-    run(&cluster, 0, &format!("health {}", cluster.store_address())).await;
-    let late = format!("data put job key late --token {old}");
-    for line in [&late, "data get job key", "once other -- true", "data prune job", "status"] {
-        assert!(run(&cluster, 69, line).await.contains("mount its volume"), "{line}");
-    }
-    assert!(run(&cluster, 0, &adopt).await.contains("holders must acquire again"));
-    run(&cluster, 73, &late).await;
-    run(&cluster, 0, "once other -- true").await;
-    run(&cluster, 0, "status").await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn init_with_a_grace_period_binds_a_store_only_on_its_first_run() {
-    let mut cluster = Cluster::start(1).await;
-    let node = cluster.start_new_node();
-    let node = cluster.address(node).to_owned();
-    let init = format!("--endpoints {node} cluster init --single {node} --grace-period 1h");
-    for expected in ["is bound", "unbound"] {
-        wipe_store(&mut cluster).await;
-        assert!(run(&cluster, 0, &init).await.contains(expected));
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn init_refuses_to_create_a_cluster_if_the_store_has_a_mark_or_only_a_prefix_floor() {
-    for prunes in [false, true] {
-        let mut cluster = Cluster::start(1).await;
-        let token = acquire(&cluster, "job").await;
-        let fence = format!("data fence job --token {token}");
-        run(&cluster, 0, if prunes { "data prune order/" } else { &fence }).await;
-        let node = cluster.start_new_node();
-        let init = format!("--endpoints {0} cluster init --single {0}", cluster.address(node));
-        let refusal = run(&cluster, 2, &init).await;
-        assert!(refusal.contains(&format!("has seen the token {token}")), "{refusal}");
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn status_fails_for_a_cluster_whose_disk_was_rolled_back() {
+async fn status_fails_for_an_unbound_store_and_for_a_cluster_whose_disk_was_rolled_back() {
     let mut cluster = Cluster::start(1).await;
     // Uses a separate cluster, because the watcher of the first node would report the reused token
     // as a violation.
     let node = cluster.start_new_node();
     let at = format!("--endpoints {}", cluster.address(node));
     wipe_store(&mut cluster).await;
+    run(&cluster, 0, &format!("health {}", cluster.store_address())).await;
+    for line in ["data get job key", "once other -- true", "data prune job", "status"] {
+        let line = format!("--endpoints {} {line}", cluster.address(0));
+        assert!(run(&cluster, 69, &line).await.contains("mount its volume"), "{line}");
+    }
     run(&cluster, 0, &format!("{at} cluster init --single {}", cluster.address(node))).await;
     let (data, snapshot) = (cluster.nodes[node].data.clone(), cluster.directory().join("snapshot"));
     cluster.kill(node);

@@ -1,0 +1,172 @@
+//! A model-based test of an operator's procedures beside live holders, with real processes.
+//!
+//! * Once the store must refuse a token, it never accepts that token.
+//! * The store refuses no live holder, unless a command has said so.
+//! * A command exits with 0 only if it did what was asked. A refused command changes nothing.
+//!
+//! To add a step, add a variant of [`Event`] or [`Command`], and use it in [`SCRIPTS`].
+
+mod commands;
+mod model;
+mod proxy;
+mod system;
+
+use proptest::collection::vec;
+use proptest::sample::select;
+use proptest::strategy::{Just, Strategy};
+
+use Step::{Do, Repair, Run};
+use commands::Command::{self, *};
+use system::Event::{self, *};
+use system::System;
+
+/// A step is skipped if it is impossible, such as a restore without a backup.
+#[derive(Clone, Copy, Debug)]
+enum Step {
+    Do(&'static [Event]),
+    /// Runs a command. The events happen in the middle of it: see [`proxy`].
+    Run(Command, &'static [Event]),
+    /// Runs `init` and `adopt` as needed, so that the cluster and the store serve.
+    Repair,
+}
+
+const INIT: Step = Run(Init { grace_period_ms: None }, &[]);
+const INIT_WITH_GRACE_PERIOD: Step = Run(Init { grace_period_ms: Some(1) }, &[]);
+
+/// Each script leads to rare states. Random steps alone would need minutes to reach them, because
+/// each command starts a process.
+const SCRIPTS: &[&[Step]] = &[
+    &[Do(&[AcquireExclusive, AcquireExclusive, Write, WriteLate]), INIT, Run(Adopt, &[])],
+    &[
+        Do(&[AcquireShared, AcquireOrders, Write, AbandonOrders]),
+        Run(Prune("order/"), &[AcquireOrders]),
+        Do(&[AbandonOrders]),
+        Run(Prune("order/"), &[]),
+    ],
+    &[
+        Do(&[AcquireSlot, AcquireExclusive, AcquireShared, AcquireSlot, Write, AcquireShared]),
+        Run(Prune("job/"), &[ReleaseOldest]),
+        Run(Prune(""), &[ReleaseNewest, WriteLate, AcquireExclusive]),
+    ],
+    &[
+        Do(&[AcquireExclusive, Write]),
+        Run(BackUpStore, &[]),
+        Do(&[AcquireExclusive, Write]),
+        Run(RestoreStore, &[]),
+        Do(&[EmptyStore]),
+        Run(BackUpStore, &[]),
+        Run(RestoreStore, &[]),
+        Do(&[AcquireExclusive, Write]),
+    ],
+    &[
+        Do(&[AcquireSlot, Write]),
+        Run(BackUpCluster, &[]),
+        Do(&[AcquireExclusive, EmptyNode]),
+        Run(RestoreCluster { holders_stopped: false }, &[]),
+        Run(RestoreCluster { holders_stopped: true }, &[]),
+        Do(&[AcquireShared]),
+        Run(Prune(""), &[]),
+        Run(Adopt, &[]),
+    ],
+    &[
+        Do(&[EmptyStore, EmptyNode]),
+        INIT,
+        Do(&[EmptyStore, RestartNode]),
+        Run(Init { grace_period_ms: None }, &[AcquireExclusive]),
+        Run(Adopt, &[]),
+        Run(Adopt, &[EmptyStore]),
+        INIT,
+        Run(Adopt, &[AcquireSlot]),
+        Do(&[Write, EmptyNode]),
+        INIT,
+    ],
+    &[
+        Do(&[EmptyStore, EmptyNode]),
+        INIT_WITH_GRACE_PERIOD,
+        Do(&[EmptyStore]),
+        INIT_WITH_GRACE_PERIOD,
+        Repair,
+        Do(&[EmptyNode]),
+        INIT,
+        Do(&[AcquireShared]),
+        Run(Adopt, &[]),
+        Run(Prune("job/"), &[]),
+        Do(&[EmptyNode]),
+        INIT,
+        Run(Init { grace_period_ms: Some(0) }, &[]),
+        INIT_WITH_GRACE_PERIOD,
+        Do(&[AcquireSlot]),
+        Repair,
+    ],
+];
+
+const REQUIRED_STATES: &[&str] = &[
+    "a late write is refused",
+    "a live lease limits a prune",
+    "a prune deletes a mark",
+    "a prune keeps an old mark that has data",
+    "a prune is refused for the store of a lost cluster",
+    "a listing misses the oldest lease",
+    "adopt keeps the holders of a bound store",
+    "adopt keeps the holders of a new cluster",
+    "adopt locks out a holder",
+    "adopt distrusts the unused store of a lost cluster",
+    "the store is emptied during adopt",
+    "a backup of an unbound store is refused",
+    "a restore locks out a holder",
+    "a restore brings back values",
+    "a restore is refused for a bound store",
+    "a cluster is restored",
+    "init binds with a grace period",
+    "a repeated init binds the store",
+    "a grant keeps init from binding",
+    "a grace period keeps init from binding",
+    "a mark keeps init from creating a cluster",
+    "a prefix floor keeps init from creating a cluster",
+];
+
+/// All scripts in a random order. Random steps from any script follow each of them.
+fn sequences() -> impl Strategy<Value = Vec<Step>> {
+    // The flag is always true, until proptest shrinks a failure.
+    let part = (proptest::bool::weighted(1.0), vec(select(SCRIPTS.concat()), 0..7));
+    (vec(part, SCRIPTS.len()), Just(SCRIPTS.to_vec()).prop_shuffle()).prop_map(
+        |(parts, scripts)| {
+            let kept = parts.into_iter().zip(scripts).filter(|((is_kept, _), _)| *is_kept);
+            kept.flat_map(|((_, random), script)| [&[Repair], script, &random].concat()).collect()
+        },
+    )
+}
+
+async fn apply(system: &mut System<'_>, step: Step) {
+    match step {
+        Do(events) => {
+            for event in events {
+                system.apply(*event).await;
+            }
+            system.check_invariants().await;
+        }
+        Run(command, meanwhile) => commands::run(system, command, meanwhile).await,
+        Repair => {
+            if system.model.cluster.is_none() {
+                commands::run(system, Init { grace_period_ms: Some(0) }, &[]).await;
+            }
+            if !system.model.store_serves() {
+                commands::run(system, Adopt, &[]).await;
+            }
+        }
+    }
+}
+
+#[test]
+fn no_procedure_revives_a_stale_token_or_silently_locks_out_a_holder() {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    leasehold_sequences::check(1, sequences(), REQUIRED_STATES, |steps, states| {
+        println!("--- a new sequence");
+        runtime.block_on(async {
+            let mut system = System::start(states).await;
+            for step in steps {
+                apply(&mut system, step).await;
+            }
+        });
+    });
+}

@@ -1,0 +1,235 @@
+//! The operator's commands. Each function checks what the help text of its command promises.
+
+use std::process::Output;
+
+use leasehold_api::pb::store::v1::AdoptRequest;
+use leasehold_api::pb::store::v1::store_admin_service_client::StoreAdminServiceClient;
+use prost::Message;
+use serde_json::Value;
+
+use super::model::{Cluster, Store};
+use super::system::{Event, System};
+use crate::harness::wire;
+
+/// A command prints this if it makes the store refuse live holders.
+const ANNOUNCEMENT: &str = "holders must acquire again";
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Command {
+    Init { grace_period_ms: Option<u64> },
+    Adopt,
+    Prune(&'static str),
+    BackUpStore,
+    RestoreStore,
+    BackUpCluster,
+    RestoreCluster { holders_stopped: bool },
+}
+
+/// Runs a command if it is possible, and then checks the invariants.
+pub(super) async fn run(system: &mut System<'_>, command: Command, meanwhile: &[Event]) {
+    let model = &system.model;
+    match (command, model.cluster.clone()) {
+        (Command::Init { grace_period_ms }, _) => init(system, grace_period_ms, meanwhile).await,
+        (Command::Adopt, Some(cluster)) => adopt(system, cluster, meanwhile).await,
+        (Command::Prune(prefix), Some(_)) if !model.store.is_unbound() => {
+            prune(system, prefix, meanwhile).await;
+        }
+        (Command::BackUpStore, Some(_)) => back_up_store(system).await,
+        (Command::RestoreStore, Some(cluster)) if model.store_backup.is_some() => {
+            restore_store(system, cluster).await;
+        }
+        (Command::BackUpCluster, Some(cluster)) => back_up_cluster(system, cluster).await,
+        (Command::RestoreCluster { holders_stopped }, _) if model.cluster_backup.is_some() => {
+            restore_cluster(system, holders_stopped).await;
+        }
+        _ => return,
+    }
+    system.check_invariants().await;
+}
+
+/// Checks that a command has succeeded. Returns its JSON.
+#[track_caller]
+fn success(output: &Output) -> Value {
+    assert!(output.status.success(), "{output:?}");
+    serde_json::from_slice(&output.stdout).unwrap()
+}
+
+#[track_caller]
+fn assert_refused(output: &Output, code: i32, reason: &str) {
+    assert!(output.status.code() == Some(code) && says(output, reason), "{reason}: {output:?}");
+}
+
+fn says(output: &Output, text: &str) -> bool {
+    String::from_utf8_lossy(&output.stderr).contains(text)
+}
+
+/// Runs a command that must create a cluster, or else leave the existing one unchanged.
+async fn ensure_cluster(
+    system: &mut System<'_>,
+    line: &str,
+    grace_period_ms: u64,
+    meanwhile: &[Event],
+) -> Output {
+    let (is_new, above) = (system.model.cluster.is_none(), system.model.last_token());
+    system.model.cluster.get_or_insert(Cluster { grace_period_ms, above, ..Cluster::default() });
+    let output = system.cli(line, meanwhile).await;
+    let members = success(&output);
+    assert_eq!(members["changed"], is_new);
+    if is_new {
+        system.model.cluster.as_mut().unwrap().id = members["cluster_id"].as_str().unwrap().into();
+    }
+    output
+}
+
+async fn init(system: &mut System<'_>, grace_period_ms: Option<u64>, meanwhile: &[Event]) {
+    let (states, store) = (system.states, system.model.store.clone());
+    let mut line = format!("cluster init --single {}", system.processes.nodes[0].address);
+    line.extend(grace_period_ms.map(|it| format!(" --grace-period {it}ms")));
+    let requested = grace_period_ms.unwrap_or(0);
+    let (may_bind, state) = match &system.model.cluster {
+        None if grace_period_ms.is_none() && store.has_seen_a_token() => {
+            states.reach_if(!store.was_pruned, "a mark keeps init from creating a cluster");
+            states
+                .reach_if(!store.has_accepted, "a prefix floor keeps init from creating a cluster");
+            let status = system.cli("status", &[]).await;
+            assert!(format!("{status:?}").contains("--grace-period"), "{status:?}");
+            return assert_refused(&system.cli(&line, &[]).await, 2, "has seen the token");
+        }
+        Some(cluster) if cluster.grace_period_ms < requested => {
+            return assert_refused(&system.cli(&line, &[]).await, 2, "had a grace period of");
+        }
+        None if requested > 0 => (true, "init binds with a grace period"),
+        None => (true, "init binds without a grace period"),
+        Some(cluster) => match (cluster.has_granted, cluster.grace_period_ms) {
+            (false, 0) => (true, "a repeated init binds the store"),
+            (true, 0) => (false, "a grant keeps init from binding"),
+            (false, _) => (false, "a grace period keeps init from binding"),
+            (true, _) => (false, "a grant and a grace period keep init from binding"),
+        },
+    };
+    states.reach_if(store.is_unbound(), state);
+    let output = ensure_cluster(system, &line, requested, meanwhile).await;
+    let model = &mut system.model;
+    assert_eq!(says(&output, "is bound"), store.is_unbound() && may_bind, "{output:?}");
+    if says(&output, "is bound") {
+        let Cluster { id, above, .. } = model.cluster.clone().unwrap();
+        model.store.cluster_id = id;
+        model.fence_off(|it| it.token <= above);
+    }
+    assert_eq!(says(&output, "data adopt"), !model.store_serves(), "{output:?}");
+}
+
+async fn adopt(system: &mut System<'_>, cluster: Cluster, meanwhile: &[Event]) {
+    let (states, model) = (system.states, &system.model);
+    let (last_token, was_bound) = (model.last_token(), model.store_serves());
+    let is_empty = !was_bound && !model.store.has_seen_a_token();
+    let has_holders = model.live.iter().any(|it| it.token > model.announced);
+    let output = system.cli(&format!("data adopt {}", cluster.id), meanwhile).await;
+    if meanwhile.iter().any(|it| matches!(it, Event::EmptyStore)) {
+        states.reach("the store is emptied during adopt");
+        assert!(!output.status.success(), "{output:?}");
+        // The delayed request reaches the emptied store, which must stay unbound.
+        let request = AdoptRequest::decode(&system.paused[0][..]).unwrap();
+        let channel = wire::channel(system.processes.stores[0].address);
+        StoreAdminServiceClient::new(channel).adopt(request).await.unwrap_err();
+        return;
+    }
+    let state = match (is_empty, was_bound) {
+        (true, _) if system.model.store.is_unbound() => "adopt locks out a holder",
+(true, _) => "adopt distrusts the unused store of a lost cluster",
+        (_, true) => "adopt keeps the holders of a bound store",
+        (_, false) => "adopt keeps the holders of a new cluster",
+    };
+    states.reach_if(has_holders, state);
+    let (model, floor) = (&mut system.model, success(&output)["floor"].as_u64().unwrap());
+    assert_eq!(says(&output, ANNOUNCEMENT), is_empty && cluster.has_granted, "{output:?}");
+    if is_empty {
+        model.announced = last_token;
+    }
+    assert!(floor > cluster.above.max(model.announced), "the floor {floor} is too low");
+    model.store.cluster_id = cluster.id;
+    model.fence_off(|it| it.token < floor);
+}
+
+async fn prune(system: &mut System<'_>, prefix: &str, meanwhile: &[Event]) {
+    let (states, model) = (system.states, &system.model);
+    let (oldest, last_token) = (model.oldest_live_token(prefix), model.last_token());
+    let output = system.cli(&format!("data prune {prefix}"), meanwhile).await;
+    let (pages, model) = (system.paused.len(), &mut system.model);
+    if !model.store_serves() {
+        states.reach("a prune is refused for the store of a lost cluster");
+        return assert_refused(&output, 1, "WRONG_CLUSTER");
+    }
+    let (floor, oldest_now) =
+        (success(&output)["floor"].as_u64().unwrap(), model.oldest_live_token(prefix));
+    assert!(floor >= oldest.unwrap_or(last_token + 1), "the floor {floor} is too low");
+    assert!(oldest_now.is_none_or(|it| floor <= it), "the floor {floor} refuses a live holder");
+    states.reach_if(oldest == Some(floor), "a live lease limits a prune");
+    let is_missed = pages > 1 && oldest.is_none() && oldest_now.is_some();
+    states.reach_if(is_missed, "a listing misses the oldest lease");
+    model.fence_off(|it| it.resource.starts_with(prefix) && it.token < floor);
+    model.store.was_pruned = true;
+    model.store.marks.retain(|name, token| {
+        let is_old = name.starts_with(prefix) && *token < floor;
+        let has_data = model.store.values.contains_key(name);
+        states.reach_if(is_old && has_data, "a prune keeps an old mark that has data");
+        states.reach_if(is_old && !has_data, "a prune deletes a mark");
+        !is_old || has_data
+    });
+}
+
+async fn back_up_store(system: &mut System<'_>) {
+    let output = system.cli("data backup store.backup", &[]).await;
+    let model = &mut system.model;
+    if model.store.is_unbound() {
+        system.states.reach("a backup of an unbound store is refused");
+        return assert_refused(&output, 69, "UNBOUND");
+    }
+    assert_eq!(success(&output)["keys"], model.store.values.len());
+    model.store_backup = Some(model.store.clone());
+}
+
+async fn restore_store(system: &mut System<'_>, cluster: Cluster) {
+    assert!(system.processes.stores[0].kill().unwrap());
+    let output = system.cli("data restore store.backup --config store.toml", &[]).await;
+    system.start_daemons().await;
+    let (states, model) = (system.states, &mut system.model);
+    if !model.store.is_unbound() {
+        states.reach("a restore is refused for a bound store");
+        return assert_refused(&output, 1, "already contains a store");
+    }
+    let backup = model.store_backup.clone().unwrap();
+    assert_eq!(success(&output)["keys"], backup.values.len());
+    assert!(says(&output, ANNOUNCEMENT), "{output:?}");
+    states.reach_if(!backup.values.is_empty(), "a restore brings back values");
+    let marks = backup.values.clone();
+    model.store = Store { cluster_id: cluster.id, marks, was_pruned: false, ..backup };
+    states.reach_if(!model.holders().is_empty(), "a restore locks out a holder");
+    model.announced = model.last_token();
+    model.fence_off(|_| true);
+    system.check_values().await;
+}
+
+async fn back_up_cluster(system: &mut System<'_>, cluster: Cluster) {
+    let summary = success(&system.cli("cluster backup cluster.backup", &[]).await);
+    assert!(summary["next_token"].as_u64() > Some(system.model.last_token()), "{summary}");
+    system.model.cluster_backup = Some(cluster);
+}
+
+async fn restore_cluster(system: &mut System<'_>, holders_stopped: bool) {
+    let node = system.processes.nodes[0].address;
+    let mut line = format!("cluster restore cluster.backup --single {node} --grace-period 1ms");
+    line.extend(holders_stopped.then_some(" --holders-stopped"));
+    let backup = system.model.cluster_backup.as_ref().unwrap();
+    let reason = match &system.model.cluster {
+        _ if backup.claims > 0 && !holders_stopped => "too short",
+        Some(cluster) if cluster.id == backup.id => "the source of this backup",
+        Some(cluster) if cluster.grace_period_ms == 0 => "had a grace period of",
+        cluster => {
+            system.states.reach_if(cluster.is_none(), "a cluster is restored");
+            ensure_cluster(system, &line, 1, &[]).await;
+            return;
+        }
+    };
+    assert_refused(&system.cli(&line, &[]).await, 2, reason);
+}

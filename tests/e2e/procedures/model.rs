@@ -1,0 +1,84 @@
+//! What the holders and the operator know, from responses and from the commands' help texts.
+
+use std::collections::BTreeMap;
+
+use leasehold_api::pb::lease::v1::Lease;
+
+#[derive(Default)]
+pub(super) struct Model {
+    /// `None` while the node is empty.
+    pub(super) cluster: Option<Cluster>,
+    pub(super) store: Store,
+    pub(super) cluster_backup: Option<Cluster>,
+    pub(super) store_backup: Option<Store>,
+    /// The leases that have ended, including those of lost clusters.
+    pub(super) ended: Vec<Lease>,
+    /// The live leases, oldest first.
+    pub(super) live: Vec<Lease>,
+    /// The highest token that the store must refuse, for each resource or slot. It never decreases.
+    pub(super) stale: BTreeMap<String, u64>,
+    /// A command has said that the store refuses the holders of all tokens up to this one.
+    pub(super) announced: u64,
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Cluster {
+    pub(super) id: String,
+    pub(super) grace_period_ms: u64,
+    pub(super) has_granted: bool,
+    /// The last token of all earlier clusters.
+    pub(super) above: u64,
+    /// The number of live leases and lock-delays.
+    pub(super) claims: u64,
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Store {
+    /// Empty while the store is unbound.
+    pub(super) cluster_id: String,
+    pub(super) marks: BTreeMap<String, u64>,
+    /// The token of each resource's last write, which is also the written value.
+    pub(super) values: BTreeMap<String, u64>,
+    pub(super) has_accepted: bool,
+    pub(super) was_pruned: bool,
+}
+
+impl Store {
+    pub(super) fn is_unbound(&self) -> bool {
+        self.cluster_id.is_empty()
+    }
+
+    pub(super) fn has_seen_a_token(&self) -> bool {
+        self.has_accepted || self.was_pruned
+    }
+}
+
+impl Model {
+    /// Whether the store is bound to the running cluster.
+    pub(super) fn store_serves(&self) -> bool {
+        let is_own = |it: &Cluster| it.id == self.store.cluster_id;
+        !self.store.is_unbound() && self.cluster.as_ref().is_some_and(is_own)
+    }
+
+    pub(super) fn last_token(&self) -> u64 {
+        self.ended.iter().chain(&self.live).map(|it| it.token).max().unwrap_or(0)
+    }
+
+    /// The live leases that the store must accept.
+    pub(super) fn holders(&self) -> Vec<Lease> {
+        let is_accepted = |it: &&Lease| self.store_serves() && it.token > self.announced;
+        self.live.iter().filter(is_accepted).cloned().collect()
+    }
+
+    pub(super) fn oldest_live_token(&self, prefix: &str) -> Option<u64> {
+        self.live.iter().filter(|it| it.resource.starts_with(prefix)).map(|it| it.token).min()
+    }
+
+    /// From now on, the store must refuse these leases.
+    pub(super) fn fence_off(&mut self, is_stale: impl Fn(&Lease) -> bool) {
+        for lease in self.ended.iter().chain(&self.live).filter(|it| is_stale(it)) {
+            let stale = self.stale.entry(lease.fenced_as.clone()).or_default();
+            *stale = lease.token.max(*stale);
+        }
+    }
+}

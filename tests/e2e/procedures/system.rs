@@ -1,0 +1,249 @@
+//! A node, a store and their holders, and the invariants that they must keep.
+
+use std::mem::take;
+use std::process::{Command, Output};
+
+use leasehold_api::duration_from_std;
+use leasehold_api::pb::lease::v1::{AcquireRequest, CancelRequest, Lease, LeaseKind};
+use leasehold_api::pb::store::v1::StatusRequest;
+use leasehold_api::pb::store::v1::store_service_client::StoreServiceClient;
+use leasehold_sequences::States;
+use leasehold_testkit::{Cluster, Setup};
+use tokio::task::JoinSet;
+use tonic::transport::Channel;
+
+use super::model::{Model, Store};
+use super::proxy;
+use crate::harness::timing::{LONG_TTL, eventually};
+use crate::harness::wire::{self, LeaseClient, retry_until_definite};
+use crate::harness::{TIMEOUT, binary};
+
+/// An action of the holders, or a fault.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Event {
+    AcquireExclusive,
+    AcquireShared,
+    AcquireSlot,
+    /// Acquires two new resources under `order/`. One is listed first, and the other last.
+    AcquireOrders,
+    /// Ends the leases under `order/`. Their lock-delays stay in the listing.
+    AbandonOrders,
+    ReleaseOldest,
+    ReleaseNewest,
+    /// The newest holder writes.
+    Write,
+    /// The holder whose lease has ended last writes.
+    WriteLate,
+    EmptyStore,
+    EmptyNode,
+    RestartNode,
+}
+
+pub(super) struct System<'a> {
+    pub(super) model: Model,
+    pub(super) states: &'a States,
+    pub(super) processes: Cluster,
+    /// The requests at which the last command has paused.
+    pub(super) paused: Vec<Vec<u8>>,
+    node: LeaseClient,
+    store: StoreServiceClient<Channel>,
+    directory: tempfile::TempDir,
+}
+
+impl<'a> System<'a> {
+    /// Starts an empty node and an unbound store.
+    pub(super) async fn start(states: &'a States) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let processes = Cluster::on_loopback(Setup::new(binary(), directory.path()), 1).unwrap();
+        let node = LeaseClient::new(wire::channel(processes.nodes[0].address));
+        let store = StoreServiceClient::new(wire::channel(processes.stores[0].address));
+        let system = Self {
+            model: Model::default(),
+            states,
+            processes,
+            paused: Vec::new(),
+            node,
+            store,
+            directory,
+        };
+        system.start_daemons().await;
+        system
+    }
+
+    pub(super) async fn start_daemons(&self) {
+        self.processes.start_daemons().unwrap();
+        self.processes.wait_for_stores().await.unwrap();
+        eventually("the node to start", async || self.processes.nodes[0].status().await).await;
+    }
+
+    pub(super) async fn apply(&mut self, event: Event) {
+        if self.model.cluster.is_none() {
+            return;
+        }
+        println!("{event:?}");
+        let Model { live, ended, .. } = &self.model;
+        let (node, store) = (&self.processes.nodes[0], &self.processes.stores[0]);
+        match event {
+            Event::AcquireExclusive => self.acquire("job/one", LeaseKind::Exclusive).await,
+            Event::AcquireShared => self.acquire("job/shared", LeaseKind::Shared).await,
+            Event::AcquireSlot => self.acquire("job/pool", LeaseKind::Slot).await,
+            Event::AcquireOrders => {
+                let grants = live.len() + ended.len();
+                for number in [4_999 - grants, 5_000 + grants] {
+                    self.acquire(&format!("order/{number}"), LeaseKind::Exclusive).await;
+                }
+            }
+            Event::AbandonOrders => {
+                let is_order = |it: &Lease| it.resource.starts_with("order/");
+                while let Some(at) = self.model.live.iter().position(is_order) {
+                    self.end(at, false).await;
+                }
+            }
+            Event::ReleaseOldest | Event::ReleaseNewest if live.is_empty() => {}
+            Event::ReleaseOldest => self.end(0, true).await,
+            Event::ReleaseNewest => self.end(live.len() - 1, true).await,
+            Event::Write => {
+                if let Some(lease) = self.model.holders().pop() {
+                    let is_writer = lease.kind() != LeaseKind::Shared;
+                    self.present(&lease.fenced_as, lease.token, is_writer).await;
+                }
+            }
+            Event::WriteLate => {
+                if let Some(lease) = ended.last().cloned().filter(|_| self.model.store_serves()) {
+                    let is_accepted = self.present(&lease.fenced_as, lease.token, true).await;
+                    self.states.reach_if(!is_accepted, "a late write is refused");
+                }
+            }
+            Event::EmptyStore => {
+                assert!(store.kill().unwrap());
+                store.wipe().unwrap();
+                self.model.store = Store::default();
+                self.start_daemons().await;
+            }
+            Event::EmptyNode => {
+                assert!(node.kill().unwrap());
+                node.wipe().unwrap();
+                self.model.cluster = None;
+                self.model.ended.append(&mut self.model.live);
+                self.start_daemons().await;
+            }
+            Event::RestartNode => {
+                assert!(node.kill().unwrap());
+                self.start_daemons().await;
+                self.processes.wait_for_leader(TIMEOUT).await.unwrap();
+            }
+        }
+    }
+
+    /// Acquires a lease. If the resource is full, its oldest holder releases first.
+    async fn acquire(&mut self, resource: &str, kind: LeaseKind) {
+        let (live, is_rival) = (&self.model.live, |it: &Lease| it.resource == resource);
+        let holders_max = if kind == LeaseKind::Exclusive { 1 } else { 2 };
+        if live.iter().filter(|it| is_rival(it)).count() == holders_max {
+            self.end(live.iter().position(is_rival).unwrap(), true).await;
+        }
+        let request = AcquireRequest {
+            kind: kind.into(),
+            slots: if kind == LeaseKind::Slot { 2 } else { 0 },
+            lock_delay: Some(duration_from_std(LONG_TTL)),
+            ..wire::acquire_waiting(resource, "holder", LONG_TTL, TIMEOUT)
+        };
+        let mut lease =
+            wire::acquire_with_failover(vec![self.node.clone()], request).await.unwrap();
+        if lease.fenced_as.is_empty() {
+            lease.fenced_as = resource.to_owned();
+        }
+        println!("    {} has token {}", lease.fenced_as, lease.token);
+        let cluster = self.model.cluster.as_mut().unwrap();
+        assert!(lease.token > cluster.above, "a lost cluster has issued a larger token");
+        cluster.has_granted = true;
+        cluster.claims += 1;
+        self.model.live.push(lease);
+    }
+
+    async fn end(&mut self, at: usize, work_stopped: bool) {
+        let lease = self.model.live.remove(at);
+        let request = CancelRequest { request_id: lease.request_id.clone(), work_stopped };
+        retry_until_definite(async || self.node.cancel(request.clone()).await).await.unwrap();
+        self.model.cluster.as_mut().unwrap().claims -= u64::from(work_stopped);
+        self.model.ended.push(lease);
+    }
+
+    /// Presents a token to the store, and checks the response. Returns whether it was accepted.
+    async fn present(&mut self, name: &str, token: u64, with_value: bool) -> bool {
+        let mut request = wire::write(name, token, 0, "key", &token.to_string());
+        request.mutations.truncate(with_value.into());
+        let response = retry_until_definite(async || self.store.write(request.clone()).await).await;
+        let (model, is_own) = (&mut self.model, |it: &Lease| it.fenced_as == name);
+        if let Err(refusal) = response {
+            let is_live = model.holders().iter().any(|it| is_own(it) && it.token == token);
+            assert!(!is_live, "the live holder of {name} is refused: {}", refusal.message());
+            model.fence_off(|it| is_own(it) && it.token <= token);
+            return false;
+        }
+        assert!(model.stale.get(name) < Some(&token), "{name}: stale token {token} is accepted");
+        model.fence_off(|it| is_own(it) && it.token < token);
+        model.store.has_accepted = true;
+        model.store.marks.insert(name.to_owned(), token);
+        if with_value {
+            model.store.values.insert(name.to_owned(), token);
+        }
+        true
+    }
+
+    pub(super) async fn check_invariants(&mut self) {
+        let node = eventually("a status", async || self.processes.nodes[0].status().await).await;
+        assert_eq!(node.cluster_id, self.model.cluster.clone().unwrap_or_default().id);
+        let status = async || self.store.status(StatusRequest::default()).await;
+        let status = retry_until_definite(status).await.unwrap().into_inner();
+        let Store { cluster_id, marks, values, has_accepted, .. } = self.model.store.clone();
+        assert_eq!(status.cluster_id, cluster_id, "the store's cluster");
+        assert_eq!(status.resources, marks.len() as u64, "the marks should be {marks:?}");
+        assert_eq!(status.keys, values.len() as u64, "the values should be {values:?}");
+        for (name, token) in self.model.stale.clone() {
+            self.present(&name, token, true).await;
+        }
+        for lease in self.model.holders() {
+            assert!(lease.token >= status.floor, "the floor refuses {}", lease.fenced_as);
+            // An unused store must stay unused, because the commands treat it differently.
+            if has_accepted {
+                self.present(&lease.fenced_as, lease.token, false).await;
+            }
+        }
+    }
+
+    pub(super) async fn check_values(&mut self) {
+        for (name, token) in &self.model.store.values {
+            let get = async || self.store.get(wire::read(name, "key")).await;
+            let entry = retry_until_definite(get).await.unwrap().into_inner().entry.unwrap();
+            assert_eq!((entry.value, entry.token), (token.to_string().into(), *token), "{name}");
+        }
+    }
+
+    /// Runs `leasehold` through the [`proxy`], and applies `meanwhile` at its first pause.
+    pub(super) async fn cli(&mut self, line: &str, mut meanwhile: &[Event]) -> Output {
+        println!("$ leasehold {line}");
+        let (sender, mut pauses) = tokio::sync::mpsc::unbounded_channel();
+        let (mut proxies, Cluster { nodes, stores, .. }) = (JoinSet::new(), &self.processes);
+        let node =
+            proxy::start(&mut proxies, nodes[0].address, proxy::node_filter, sender.clone()).await;
+        let store =
+            proxy::start(&mut proxies, stores[0].address, proxy::store_filter, sender).await;
+        let mut command = Command::new(binary());
+        command.args(["--timeout=1m", "--output=json", "--endpoints", &node, "--store", &store]);
+        command.args(line.split(' ')).current_dir(&self.directory);
+        let mut ended = tokio::task::spawn_blocking(move || command.output().unwrap());
+        self.paused.clear();
+        loop {
+            let (request, _resume) = tokio::select! {
+                output = &mut ended => return output.unwrap(),
+                Some(pause) = pauses.recv() => pause,
+            };
+            self.paused.push(request);
+            for event in take(&mut meanwhile) {
+                print!("    meanwhile: ");
+                self.apply(*event).await;
+            }
+        }
+    }
+}
