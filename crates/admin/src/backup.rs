@@ -173,36 +173,3 @@ fn notify_on_frames(channel: Channel, arrived: &Arc<Notify>) -> Channel {
         response.map(|body| Body::new(body.map_frame(notify)))
     }))
 }
-
-#[cfg(test)]
-mod tests {
-    use std::future::ready;
-
-    use leasehold_client::ClientConfig;
-    use leasehold_net::{Connecting, Connector};
-    use tonic::transport::Endpoint;
-
-    use super::*;
-
-    /// A server that ends every call with the status OK and no message.
-    #[derive(Debug)]
-    struct EmptyResponses;
-
-    impl Connector for EmptyResponses {
-        fn connect(&self, endpoint: Endpoint) -> Connecting {
-            Box::pin(ready(Ok(self.connect_lazily(endpoint))))
-        }
-
-        fn connect_lazily(&self, _: Endpoint) -> Channel {
-            Channel::new(tower::service_fn(|_| ready(Ok(tonic::Status::ok("").into_http()))))
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_store_backup_fails_if_its_stream_has_no_end_marker() {
-        let connector = Arc::new(EmptyResponses);
-        let admin = Admin::new(ClientConfig { connector, ..ClientConfig::default() });
-        let result = admin.back_up_store::<Error>("store:1", async |_| Ok(())).await;
-        assert!(matches!(&result, Err(Error::Failed(why)) if why.contains("early")), "{result:?}");
-    }
-}

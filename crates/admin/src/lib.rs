@@ -8,6 +8,8 @@ mod backup;
 mod change;
 mod cluster;
 mod error;
+#[cfg(test)]
+mod fault_tests;
 mod handle;
 mod health;
 mod init;
