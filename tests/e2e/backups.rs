@@ -70,6 +70,12 @@ async fn only_a_complete_stream_counts_as_a_backup_and_is_restored() {
         );
         assert!(sh(&cluster, 1, &script).contains("stdout cannot be written"));
     }
+    for line in ["data backup -", "data restore - --config store.toml"] {
+        let script = format!("launch terminal leasehold {line} 2>&1");
+        assert!(sh(&cluster, 0, &script).contains("is a terminal"));
+    }
+    sh(&cluster, 2, "mkfifo fifo; leasehold data backup fifo");
+    sh(&cluster, 0, "ln -s data.backup link; leasehold data backup link; test -L link");
     // A failed backup must not replace the file that is restored below.
     let script = "trap '' XFSZ; ulimit -f 1000; leasehold data backup data.backup 2>&1";
     assert!(sh(&cluster, 1, script).contains("data.backup cannot be written"));
@@ -123,6 +129,8 @@ async fn the_keep_option_prunes_backups_of_the_same_kind_only_after_a_successful
     let after = sh(&cluster, 0, "leasehold data backup all --keep 11 >&2; ls all");
     assert_eq!(Vec::from_iter(before.lines().filter(|it| !after.contains(it))), old[..10]);
     assert_eq!(after.lines().filter(|it| !before.contains(it)).count(), 1);
+    // The default keeps 7. Three files are not part of the rotation.
+    assert_eq!(sh(&cluster, 0, "leasehold data backup all >&2; ls all").lines().count(), 7 + 3);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -103,7 +103,8 @@ async fn the_data_commands_are_fenced() {
     ] {
         assert_eq!(code(&data(line).await), expected, "{line}");
     }
-    assert_eq!(text(&data("get r k").await), "af");
+    assert_eq!(text(&data("get r k --default none").await), "af");
+    assert_eq!(text(&data("get r absent --default none").await), "none");
 }
 
 #[tokio::test]

@@ -225,7 +225,8 @@ async fn operator_mistakes_are_refused_and_change_nothing() {
     let backup = cluster.directory().join("backup").display().to_string();
     run_ok(&cluster, &["--endpoints", &foreign, "backup", &backup]).await;
     let restore = ["restore", &backup, "--grace-period=0s"];
-    let mistakes: [(&[&str], &str); 18] = [
+    let mistakes: [(&[&str], &str); 19] = [
+        (&["restore", &backup, "--single", &new], "--grace-period is missing"),
         (&["init", &new], "--single"),
         (&[&restore[..], &[&new]].concat(), "--single"),
         (&["init", "--single", &new, &three], "--single is for one node"),

@@ -77,6 +77,11 @@ async fn a_restore_keeps_settings_tokens_and_floors_even_if_tokens_are_ahead_of_
     fs::create_dir(&cluster.nodes[NODE].data).unwrap();
     cluster.configure(NODE, |config| config.replace(SETTINGS, ""));
     cluster.start_node(NODE);
+    status(&cluster, NODE).await;
+    cluster.kill(NODE);
+    // The data directory of an uninitialised node is no backup.
+    run(&cluster, 2, &format!("cluster restore node-2 {nodes} --grace-period 3h"));
+    cluster.start_node(NODE);
     // The old data directory needs a longer grace period, because it contains the lease that was
     // granted after the backup.
     for (backup, too_short, above) in [("cluster.backup", "69m", 0), ("disk", "119m", 3_u64 << 51)]
@@ -122,4 +127,8 @@ async fn a_restore_keeps_settings_tokens_and_floors_even_if_tokens_are_ahead_of_
         assert_store(&cluster, floor, cluster_id).await;
         assert_eq!(run(&cluster, 0, "data get long key")["value"], "kept");
     }
+    cluster.kill_store();
+    let config = fs::read_to_string(&cluster.store().config).unwrap();
+    fs::write(&cluster.store().config, config + "cluster_id = 'another'").unwrap();
+    run(&cluster, 78, "store --config store.toml");
 }

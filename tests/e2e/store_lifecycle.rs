@@ -5,8 +5,8 @@ use std::fs;
 
 use futures_util::{StreamExt, stream};
 
-use crate::harness::timing::wait_for_status;
-use crate::harness::wire::{retry_until_definite, write};
+use crate::harness::timing::{eventually, wait_for_status};
+use crate::harness::wire::{retry_until_definite, store_status, write};
 use crate::harness::{Cluster, Options, wait_for};
 
 /// Runs a command that must exit with this code. Returns all that it has printed.
@@ -42,7 +42,16 @@ async fn status_fails_for_an_unbound_store_and_for_a_cluster_whose_disk_was_roll
         let line = format!("--endpoints {} {line}", cluster.address(0));
         assert!(run(&cluster, 69, &line).await.contains("mount its volume"), "{line}");
     }
-    run(&cluster, 0, &format!("{at} cluster init --single {}", cluster.address(node))).await;
+    // A dead store makes `init` fail, but only after it has bound the other store.
+    let stores = format!("--store 127.0.0.1:9,{}", cluster.store_address());
+    let init =
+        format!("{at} {stores} --timeout 3s cluster init --single {}", cluster.address(node));
+    let binds = async || {
+        let output = cluster.cli(&Vec::from_iter(init.split(' '))).await;
+        assert_eq!(output.status.code(), Some(69), "{output:?}");
+        store_status(cluster.store_address()).await.filter(|it| !it.cluster_id.is_empty())
+    };
+    eventually("init to bind the store", binds).await;
     let (data, snapshot) = (cluster.nodes[node].data.clone(), cluster.directory().join("snapshot"));
     cluster.kill(node);
     fs::create_dir(&snapshot).unwrap();

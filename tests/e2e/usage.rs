@@ -3,6 +3,7 @@
 use std::net::TcpListener;
 use std::process::{Command, Output, Stdio};
 
+use crate::harness::timing::write_script;
 use crate::harness::{binary, text, wait_for};
 
 fn leasehold(arguments: &[&str]) -> Output {
@@ -126,6 +127,31 @@ fn every_command_fails_in_time_if_the_server_is_hung_dead_or_unknown() {
             let output = child.wait_with_output().unwrap();
             assert!(code(&output) == Some(69) && !output.stderr.is_empty(), "{line}: {output:?}");
         }
+    }
+}
+
+#[test]
+fn install_sql_fails_if_psql_fails_and_never_prints_the_password() {
+    let (directory, sql) =
+        (tempfile::tempdir().unwrap(), leasehold(&["data", "install-sql"]).stdout);
+    let psql = "#!/bin/sh\ncat > input; printf 'bad \"%s\"' \"$*\" >&2; exit $STATUS";
+    write_script(&directory.path().join("psql"), psql);
+    let path = format!("{}:{}", directory.path().display(), std::env::var("PATH").unwrap());
+    for (url, status, expected, printed) in [
+        ("postgresql://db", "0", 0, "ON_ERROR_STOP=1"),
+        ("postgresql://db", "3", 1, "psql has failed"),
+        ("postgresql://ann:secret@db", "2", 1, "bad"),
+        ("host=db password=secret", "2", 1, "bad"),
+    ] {
+        let mut command = Command::new(binary());
+        command.args(["data", "install-sql", url]).current_dir(&directory);
+        let output = command.env("PATH", &path).env("STATUS", status).output().unwrap();
+        assert_eq!(code(&output), Some(expected), "{output:?}");
+        assert!(
+            stderr(&output).contains(printed) && !stderr(&output).contains("secret"),
+            "{output:?}"
+        );
+        assert!(!sql.is_empty() && std::fs::read(directory.path().join("input")).unwrap() == sql);
     }
 }
 

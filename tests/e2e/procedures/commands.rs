@@ -136,7 +136,7 @@ async fn adopt(system: &mut System<'_>, cluster: Cluster, meanwhile: &[Event]) {
     }
     let state = match (is_empty, was_bound) {
         (true, _) if system.model.store.is_unbound() => "adopt locks out a holder",
-(true, _) => "adopt distrusts the unused store of a lost cluster",
+        (true, _) => "adopt distrusts the unused store of a lost cluster",
         (_, true) => "adopt keeps the holders of a bound store",
         (_, false) => "adopt keeps the holders of a new cluster",
     };
