@@ -17,7 +17,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::transport::Endpoint;
 
 use super::{json, move_store_to_small_disk, run};
-use crate::harness::timing::{eventually, wait_for_rejoin, wait_for_status};
+use crate::harness::timing::{eventually, wait_for_rejoin};
 use crate::harness::{Cluster, binary, text, wait_for};
 use crate::security::SecurityFiles;
 
@@ -88,30 +88,6 @@ async fn a_healthy_cluster_gets_no_warning() {
         servers.all(|it| it["clock_rate_ppm"]["uncertainty"].as_f64() > Some(0.0)).then_some(())
     };
     eventually("the clock rate of each server", has_all_rates).await;
-}
-
-#[tokio::test]
-async fn doctor_reports_a_lost_quorum() {
-    let mut cluster = Cluster::start(3).await;
-    wait_for_rejoin(&cluster, 2).await;
-    cluster.kill(0);
-    cluster.kill(1);
-    wait_for_status(&cluster, 2, |status| {
-        status.round_trips_us.is_empty() && status.leader_id == 0
-    })
-    .await;
-    let expected = ["down (MEMBER_MISSING) : 2 of 3 nodes do not respond: node-1"];
-    let output = wait_for_findings(async || cluster.cli(&DOCTOR).await, &expected).await;
-    assert_eq!(output.status.code(), Some(69));
-}
-
-#[tokio::test]
-async fn a_cluster_id_mismatch_is_not_reported_as_an_outage() {
-    let cluster = Cluster::start(1).await;
-    let pinned = [&["--cluster-id", "prod-0000000000000000"], &DOCTOR[..]].concat();
-    let output =
-        wait_for_findings(async || cluster.cli(&pinned).await, &["down (OTHER_CLUSTER)"]).await;
-    assert!(!findings(&output).contains("(NO_COMMIT)"), "{output:?}");
 }
 
 #[tokio::test]

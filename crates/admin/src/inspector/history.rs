@@ -421,18 +421,4 @@ mod tests {
         let expected = [before, ("", 0, 20, 80), after];
         assert_eq!(merged(&[&crashed, &[before, after]]), spans(&expected));
     }
-
-    #[test]
-    fn an_expiry_is_attributed_to_an_outage_only_if_it_began_before_the_missed_renewal() {
-        let claim = pb::ClaimRecord { end_ms: 90_000, ttl_ms: 30_000, ..Default::default() };
-        for (from_ms, is_the_cause) in [(1_000, true), (12_000, true), (25_000, false)] {
-            let to_ms = from_ms + 60_000;
-            let leaders = [("a", 1, 0, from_ms), ("", 0, from_ms, to_ms), ("a", 2, to_ms, 99_000)];
-            assert_eq!(
-                describe_disruption(&claim, &spans(&leaders), &[]).is_some(),
-                is_the_cause,
-                "{from_ms}"
-            );
-        }
-    }
 }

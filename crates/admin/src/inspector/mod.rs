@@ -9,6 +9,8 @@ pub(crate) mod findings;
 pub(crate) mod health;
 pub(crate) mod history;
 mod survey;
+#[cfg(test)]
+mod tests;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
