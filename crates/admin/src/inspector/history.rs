@@ -35,7 +35,7 @@ const LAG_THRESHOLD_MS: u64 = 2_000;
 pub type HistoryQuery = HistoryRequest;
 
 /// The lease history. All times are unix milliseconds by the clock of `source`.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 #[expect(missing_docs, reason = "the message HistoryResponse explains the other fields")]
 pub struct History {
     /// The node that the claims come from.
@@ -63,7 +63,7 @@ pub struct History {
 }
 
 /// A live claim, or a lease that has ended.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 #[expect(missing_docs, reason = "the message ClaimRecord explains the other fields")]
 pub struct ClaimRecord {
     pub resource: String,

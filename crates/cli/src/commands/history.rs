@@ -123,7 +123,7 @@ impl Report {
         // A lease that ended during a history gap may have started at any earlier time.
         let mut gaps =
             self.history.gaps.iter().filter(|it| it.leases_missing || it.from_ms <= last);
-        let is_whole = self.history.since_ms <= last && !self.history.more_resources;
+        let is_whole = self.history.since_ms <= first && !self.history.more_resources;
         is_whole && !gaps.any(|gap| gap.to_ms >= first)
     }
 
@@ -317,7 +317,57 @@ pub(crate) async fn run(common: &Common, args: &HistoryArgs) -> Result<Exit, Fai
 
 #[cfg(test)]
 mod tests {
+    use leasehold_api::pb::admin::v1::Gap;
+
     use super::*;
+
+    /// A history since 100 ms, with one lease from 200 to 300 ms.
+    fn report(state: &str, gaps: &[Gap]) -> Report {
+        let claim = ClaimRecord {
+            holder: "ann".into(),
+            token: 7,
+            state: state.into(),
+            since_ms: 200,
+            end_ms: 300,
+            ..ClaimRecord::default()
+        };
+        let history = History {
+            since_ms: 100,
+            claims: vec![claim],
+            gaps: gaps.to_vec(),
+            ..History::default()
+        };
+        Report { history, at_ms: None, is_prefix: false }
+    }
+
+    #[test]
+    fn a_resource_is_reported_as_free_only_if_the_history_covers_the_whole_interval() {
+        let (ann, nobody) = (Some("ann (token 7)"), Some("nobody"));
+        let missing = [Gap { from_ms: 250, to_ms: 400, leases_missing: true }];
+        let estimated = [Gap { leases_missing: false, ..missing[0] }];
+        for (state, gaps, at, expected) in [
+            ("released", &[][..], (99, 150), None),
+            ("released", &[], (100, 199), nobody),
+            ("released", &[], (100, 200), ann),
+            ("released", &[], (300, 350), ann),
+            ("released", &[], (301, 350), nobody),
+            ("held", &[], (301, 350), ann),
+            ("lock_delay", &[], (200, 300), nobody),
+            ("released", &missing, (100, 199), None),
+            ("released", &missing, (260, 270), ann),
+            ("released", &missing, (400, 450), None),
+            ("released", &missing, (401, 450), nobody),
+            ("released", &estimated, (100, 199), nobody),
+            ("released", &estimated, (200, 249), ann),
+            ("released", &estimated, (200, 250), None),
+        ] {
+            let holders = report(state, gaps).describe_holders(at);
+            assert_eq!(holders.as_deref(), expected, "{state} {gaps:?} {at:?}");
+        }
+        let mut truncated = report("released", &[]);
+        truncated.history.more_resources = true;
+        assert_eq!(truncated.describe_holders((100, 199)), None);
+    }
 
     #[test]
     fn a_time_parses_to_its_most_recent_occurrence() {
