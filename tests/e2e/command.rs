@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader};
 use std::process::{Output, Stdio};
 
 use crate::harness::timing::{stable_cluster, wait_for_exit_code};
-use crate::harness::{Cluster, Options, binary, broken_outputs, lines, text, wait_for};
+use crate::harness::{Cluster, Options, binary, broken_outputs, lines, text, wait_for, wire};
 
 fn code(output: &Output) -> i32 {
     output.status.code().unwrap_or_else(|| panic!("ended by a signal: {output:?}"))
@@ -261,6 +261,15 @@ async fn a_token_renews_and_releases_only_its_own_resource() {
     let other = text(&cluster.cli(&["acquire", "other", "--ttl", "1h"]).await);
     let renewed = cluster.cli(&["renew", "mine", "--token", &other]).await;
     assert_eq!(code(&renewed), 76, "{renewed:?}");
+    let hour = std::time::Duration::from_secs(3_600);
+    let queued = wire::acquire_waiting("other", "next", hour, hour);
+    let id = String::from_iter(queued.request_id.iter().map(|byte| format!("{byte:02x}")));
+    let renew = ["renew", "other", "--request-id", &id];
+    let refused = tokio::select! {
+        answer = cluster.acquire(queued) => panic!("the claim should wait: {answer:?}"),
+        output = wait_for_exit_code(&cluster, &renew, 1) => output,
+    };
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("still waiting"), "{refused:?}");
     let with_token = |arguments: &[&str]| {
         let mut command = cluster.command(arguments);
         code(&command.env("LEASEHOLD_TOKEN", &first).output().unwrap())
@@ -282,36 +291,6 @@ async fn a_lease_whose_token_cannot_be_printed_is_released() {
 }
 
 #[tokio::test]
-async fn the_exit_code_is_71_for_a_full_cluster_and_75_for_a_held_resource() {
-    let node_config = "[cluster]\nclaims_max = 4\n".to_owned();
-    let cluster = Cluster::start_with(1, Options { node_config, ..Options::default() }).await;
-    for resource in ["a", "b"] {
-        assert_eq!(code(&cluster.cli(&["acquire", resource, "--ttl", "1h"]).await), 0);
-    }
-    // One source address may use only half of the claims.
-    let full = cluster.cli(&["acquire", "c"]).await;
-    assert_eq!(code(&full), 71, "{full:?}");
-    assert_eq!(code(&cluster.cli(&["lock", "c", "--", "true"]).await), 71);
-}
-
-#[tokio::test]
-async fn the_exit_code_is_2_for_bad_usage_and_69_for_an_unreachable_cluster() {
-    let run =
-        |arguments: &[&str]| std::process::Command::new(binary()).args(arguments).output().unwrap();
-    for arguments in [
-        &["acquire"][..],
-        &["no-such-subcommand"],
-        &["renew", "r", "--token", "zero"],
-        &["acquire", "r", "--ttl", "soon"],
-    ] {
-        let output = run(arguments);
-        assert_eq!(code(&output), 2, "{arguments:?}: {output:?}");
-    }
-    let nobody = run(&["--endpoints", "127.0.0.1:9", "acquire", "r", "--timeout", "1s"]);
-    assert_eq!(code(&nobody), 69, "{nobody:?}");
-}
-
-#[tokio::test]
 async fn dev_runs_a_command_against_a_cluster_and_exits_with_its_status() {
     let run = |script: &str| {
         std::process::Command::new(binary())
@@ -322,7 +301,13 @@ async fn dev_runs_a_command_against_a_cluster_and_exits_with_its_status() {
             .output()
             .unwrap()
     };
-    let output = run("\"$LEASEHOLD\" acquire from/dev && exit 7");
+    // A second `dev` cannot use the directory, and a signal to `dev` reaches the command.
+    let output = run(r#"
+        "$LEASEHOLD" dev --data-dir "$LEASEHOLD_DATA_DIR" true 2>&1 | grep -q another || exit
+        echo "$LEASEHOLD_UI" | grep -Eq '#key=.{32}' || exit
+        "$LEASEHOLD" acquire from/dev || exit
+        sleep 60 > /dev/null 2>&1 &
+        trap 'kill $!; exit 7' TERM; kill $PPID; wait"#);
     assert_eq!(code(&output), 7, "{output:?}");
     assert!(
         text(&output).lines().last().is_some_and(|line| line.parse::<u64>().is_ok()),

@@ -263,6 +263,34 @@ async fn elect_with_the_again_flag_campaigns_after_each_lease_loss_until_stopped
 }
 
 #[tokio::test]
+async fn only_elect_with_the_again_flag_outlasts_a_lost_lease_or_a_full_cluster() {
+    // One source address may use only half of the claims.
+    let node_config = "[cluster]\nclaims_max = 4\n".to_owned();
+    let cluster = Cluster::start_with(1, Options { node_config, ..Options::default() }).await;
+    let script = format!("echo token $LEASEHOLD_TOKEN; {FOREVER}");
+    let mut single = Job::start(&cluster, "elect a", &script);
+    force_release(&cluster, "a", &single.line("token", 1));
+    assert_eq!(single.status(), Some(76));
+
+    // `--wait` limits only the first campaign.
+    let again = Job::start(&cluster, "elect a --again --wait 0s --ttl 1h", &script);
+    let token = again.line("token", 1);
+    let _rival = Job::start(&cluster, "elect a --ttl 1h", &script);
+    let has_waiter = || text(&run(&cluster, "get a")).find("waits");
+    wait_for("the rival", has_waiter);
+    force_release(&cluster, "a", &token);
+    wait_for("the second campaign", has_waiter);
+
+    for line in ["acquire b", "lock b -E 0 true", "elect b true"] {
+        assert_eq!(run(&cluster, line).status.code(), Some(71), "{line}");
+    }
+    let mut refused = Job::start(&cluster, "elect b --again", "true");
+    wait_for("the backoff", || refused.log().find("campaigning again"));
+    refused.signal(Signal::TERM);
+    assert_eq!(refused.status(), Some(143));
+}
+
+#[tokio::test]
 async fn the_job_of_a_nested_lock_is_killed_immediately_when_the_outer_lease_is_lost() {
     let cluster = Cluster::start(1).await;
     let inner = "leasehold lock inner --ttl 1h --kill-after 10m --";

@@ -76,6 +76,11 @@ async fn lock_passes_the_resource_and_token_to_the_command_and_returns_its_exit_
         token(&second) > token(&first),
         "the first was released, the second has a larger token"
     );
+    assert_eq!(cluster.cli(&["lock", "job", "/dev/null"]).await.status.code(), Some(126));
+    // Only a process in the foreground may change the settings of a terminal.
+    let script = "leasehold lock job --max-run 1m -- stty -echo && stty echo && echo both";
+    let output = cluster.program(launch()).args(["terminal", "sh", "-c", script]).output().unwrap();
+    assert!(text(&output).ends_with("both"), "{output:?}");
 }
 
 #[tokio::test]

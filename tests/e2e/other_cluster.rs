@@ -245,3 +245,14 @@ async fn a_client_whose_only_endpoint_was_removed_finds_the_other_members() {
         "{status:?}"
     );
 }
+
+#[tokio::test]
+async fn a_store_exits_78_if_its_config_names_another_cluster_than_its_data() {
+    let mut cluster = Cluster::start(1).await;
+    cluster.kill_store();
+    let mut store = cluster.command(&["store", "--config"]);
+    store.arg(&cluster.store().config).env("LEASEHOLD__CLUSTER_ID", "prod-0000000000000000");
+    let output = tokio::process::Command::from(store).kill_on_drop(true).output();
+    let output = tokio::time::timeout(TIMEOUT, output).await.expect("the store exits").unwrap();
+    assert_fails(&output, 78, &[&id_of(&cluster, 0).await]);
+}

@@ -3,8 +3,11 @@
 use std::net::TcpListener;
 use std::process::{Command, Output, Stdio};
 
+use rustix::process::{Pid, Signal, kill_process};
+
 use crate::harness::timing::write_script;
 use crate::harness::{binary, text, wait_for};
+use crate::security::SecurityFiles;
 
 fn leasehold(arguments: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_leasehold"))
@@ -40,7 +43,7 @@ fn every_help_variant_shows_the_command_groups() {
 
 #[test]
 fn bad_usage_exits_2_and_says_what_is_missing() {
-    let table: [(&[&str], &str); 32] = [
+    let table: [(&[&str], &str); 40] = [
         (&[], "Usage"),
         (&["no-such-subcommand"], "no-such-subcommand"),
         (&["acquire"], "<NAME>"),
@@ -73,6 +76,14 @@ fn bad_usage_exits_2_and_says_what_is_missing() {
         (&["bench", "floor", "--json", "/no/such/folder/file"], "--json /no/such/folder/file"),
         (&["--endpoints", "127.0.0.1:9", "bench", "failover"], "unset LEASEHOLD_ENDPOINTS"),
         (&["--output", "csv", "status"], "only bench"),
+        (&["--log", "a=b=c", "status"], "--log"),
+        (&["--bearer-file", "token", "status"], "needs --ca"),
+        (&["--ca", "ca.pem", "--cert", "own.pem", "status"], "--cert and --key"),
+        (&["certs", "/dev/null/certs", "--client", "peer"], "reserved"),
+        (&["dev", "--advertise", "proxy:1", "true"], "--nodes 1"),
+        (&["health", "no address"], "host:port"),
+        (&["set-note", "r", "note"], "--request-id"),
+        (&["--endpoints", "127.0.0.1:9", "history", "r#0"], "is a slot"),
     ];
     for (arguments, named) in table {
         let output = leasehold(arguments);
@@ -152,6 +163,41 @@ fn install_sql_fails_if_psql_fails_and_never_prints_the_password() {
             "{output:?}"
         );
         assert!(!sql.is_empty() && std::fs::read(directory.path().join("input")).unwrap() == sql);
+    }
+}
+
+#[test]
+fn a_command_that_is_stopped_before_it_has_its_result_exits_with_the_signal() {
+    for (line, expected) in [
+        ("acquire r", 143),
+        ("elect r --again true", 143),
+        ("observe r --first", 143),
+        ("observe r", 0),
+    ] {
+        let hung = TcpListener::bind("127.0.0.1:0").unwrap();
+        hung.set_nonblocking(true).unwrap();
+        let line = format!("--endpoints {} --timeout 1m {line}", hung.local_addr().unwrap());
+        let mut child =
+            Command::new(binary()).args(line.split(' ')).stderr(Stdio::null()).spawn().unwrap();
+        let _connection = wait_for("the first call", || hung.accept().ok());
+        kill_process(Pid::from_child(&child), Signal::TERM).unwrap();
+        assert_eq!(child.wait().unwrap().code(), Some(expected), "{line}");
+    }
+}
+
+#[test]
+fn a_web_ui_that_other_machines_can_reach_refuses_credentials_of_its_own() {
+    let files = SecurityFiles::new();
+    files.write("certs/token", &"a1".repeat(32));
+    for credentials in ["--cert ann.pem --key ann.key", "--bearer-file token"] {
+        let line = format!("ui --endpoints node:1 --listen 192.0.2.1:0 --ca ca.pem {credentials}");
+        let mut command = Command::new(binary());
+        let output =
+            command.args(line.split(' ')).current_dir(files.path("certs")).output().unwrap();
+        assert!(
+            code(&output) == Some(2) && stderr(&output).contains("no credentials"),
+            "{output:?}"
+        );
     }
 }
 

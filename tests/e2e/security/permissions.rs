@@ -31,6 +31,9 @@ async fn a_permission_is_checked_for_each_claim_and_not_for_renewals() {
     );
     let output = files.cli(&cluster, "bob", &["acquire", "other/a"]).await;
     assert_eq!(output.status.code(), Some(77), "{output:?}");
+    files.create_certificates("certs", &["eve"]);
+    let output = files.cli(&cluster, "eve", &["status"]).await;
+    assert_eq!(output.status.code(), Some(77), "a denial is not an outage: {output:?}");
     // Two claims wait, one on a stream and one in a call.
     let ann = files.client(&cluster, "ann");
     let held = ann.acquire("jobs/held").ttl(TTL).await.unwrap();
