@@ -63,6 +63,11 @@ impl<RT: AsyncRuntime> Replica<RT> {
         others.map(|(_, record)| self.member(record)).collect()
     }
 
+    /// The time since a member last responded to this leader.
+    pub(crate) fn silence(&self, member: NodeId) -> Duration {
+        self.quorum.silence(RT::Instant::now(), member)
+    }
+
     /// Picks the target of a leadership transfer, by priority and then by log length. Considers
     /// only reachable voters that could win an election and for which `fit` returns true.
     pub(crate) fn successor(
@@ -74,11 +79,11 @@ impl<RT: AsyncRuntime> Replica<RT> {
         let silence_max = self.timing.election_max + self.latencies.allowance();
         let priority = |id| self.latencies.priority(id);
         let is_healthy =
-            |id| self.quorum.silence(id) < silence_max && priority(id) != Some(Priority::UNFIT);
+            |id| self.silence(id) < silence_max && priority(id) != Some(Priority::UNFIT);
         let voters = metrics.membership_config.voter_ids();
         let voters = voters.filter(|id| *id != metrics.id && fit(*id) && is_healthy(*id));
         let logs = voters.filter_map(|id| Some((reached.get(&id).copied().flatten()?, id)));
-        logs.max_by_key(|(log, id)| (priority(*id), *log, Reverse(self.quorum.silence(*id))))
+        logs.max_by_key(|(log, id)| (priority(*id), *log, Reverse(self.silence(*id))))
             .map(|(_, id)| id)
     }
 

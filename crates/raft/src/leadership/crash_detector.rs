@@ -10,14 +10,56 @@
 //! the pre-votes of other nodes.
 
 use std::future::pending;
+use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
 use openraft_rt::{AsyncRuntime, Instant};
 use tokio::sync::Notify;
 
+use crate::config::timing::Timing;
 use crate::library::types::MemberRecord;
 use crate::peer::transport::{Lane, PeerFault};
 use crate::replica::Replica;
+
+/// Decides whether a failed call to one leader indicates a crash. It reads no clock.
+#[derive(Debug)]
+pub(super) struct CrashDetector<I> {
+    /// When the last connection to the leader closed.
+    closed_at: Option<I>,
+    timing: Timing,
+}
+
+/// What a failed call to the leader means, and when to call again.
+#[derive(Debug)]
+pub(super) struct Diagnosis {
+    pub(super) has_crashed: bool,
+    pub(super) retry_after: Duration,
+}
+
+impl<I: Instant> CrashDetector<I> {
+    pub(super) fn new(timing: Timing) -> Self {
+        Self { closed_at: None, timing }
+    }
+
+    pub(super) fn record_close(&mut self, now: I) {
+        self.closed_at = Some(now);
+    }
+
+    /// Records a failed call. `latency` is the majority's latency.
+    pub(super) fn diagnose(&mut self, now: I, fault: &PeerFault, latency: Duration) -> Diagnosis {
+        let Timing { heartbeat, election_min, probe, .. } = self.timing;
+        if let PeerFault::NoAnswer { .. } = fault {
+            // No response may mean that the connection closed during the first call.
+            self.closed_at.get_or_insert(now);
+        }
+        let since = self.closed_at.map(|at| now.saturating_duration_since(at));
+        let recently = since.filter(|since| *since < election_min + latency);
+        Diagnosis {
+            has_crashed: recently.is_some() && matches!(fault, PeerFault::NotDelivered { .. }),
+            retry_after: recently.map_or(probe, |since| heartbeat / 10 + since / 2),
+        }
+    }
+}
 
 /// Watches each leader that this node follows, until the consensus task ends.
 pub(super) async fn run<RT: AsyncRuntime>(replica: &Replica<RT>, refusals: &Notify) {
@@ -47,24 +89,19 @@ async fn watch<RT: AsyncRuntime>(
 ) {
     let Some(leader) = leader else { return pending().await };
     let Replica { peers, latencies, timing, .. } = replica;
-    let mut closed_at = None;
+    let mut detector = CrashDetector::new(timing.clone());
     loop {
         let leader = replica.member(leader);
         let Err(fault) = replica.introduce_to(&leader, Lane::Forward).await else {
             let closed = peers.link(&leader, Lane::Forward).closed();
             closed.await;
-            closed_at = Some(RT::Instant::now());
+            detector.record_close(RT::Instant::now());
             continue;
         };
-        if let PeerFault::NoAnswer { .. } = fault {
-            // No response may mean that the connection closed during the first call.
-            closed_at.get_or_insert_with(RT::Instant::now);
-        }
-        let moment = timing.election_min + latencies.majority();
-        let recently = closed_at.map(|at| at.elapsed()).filter(|since| *since < moment);
-        if recently.is_some() && matches!(fault, PeerFault::NotDelivered { .. }) {
+        let diagnosis = detector.diagnose(RT::Instant::now(), &fault, latencies.majority());
+        if diagnosis.has_crashed {
             refusals.notify_one();
         }
-        RT::sleep(recently.map_or(timing.probe, |since| timing.heartbeat / 10 + since / 2)).await;
+        RT::sleep(diagnosis.retry_after).await;
     }
 }

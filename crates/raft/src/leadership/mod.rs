@@ -1,6 +1,7 @@
 //! Decides which node leads: elections, and leadership transfer away from a leader that cannot
 //! serve.
 
+mod candidacy;
 mod crash_detector;
 pub(crate) mod election;
 pub(crate) mod prober;

@@ -25,10 +25,31 @@ use crate::status::NodeFailure;
 /// an outage.
 const ROUNDS_BEFORE_TRANSFER: u32 = 3;
 
+/// Decides when a leader transfers leadership to a member with a higher priority.
+#[derive(Debug, Default)]
+pub(super) struct TransferTrigger {
+    /// The number of consecutive probe rounds that have found such a member.
+    rounds: u32,
+    last_transfer_term: Option<u64>,
+}
+
+impl TransferTrigger {
+    /// Records which `better` member a probe round has found. Returns it if the transfer is due.
+    pub(super) fn step(&mut self, better: Option<NodeId>, term: u64) -> Option<NodeId> {
+        self.rounds = if better.is_some() { self.rounds + 1 } else { 0 };
+        // Transfer at most once per term, because a second successor would split the votes.
+        if self.rounds < ROUNDS_BEFORE_TRANSFER || self.last_transfer_term == Some(term) {
+            return None;
+        }
+        self.last_transfer_term = Some(term);
+        better
+    }
+}
+
 /// Runs until the node stops. A slow probe stays in flight while the next ones start.
 pub(crate) async fn run<RT: AsyncRuntime>(replica: Arc<Replica<RT>>, sealer: Arc<Sealer<RT>>) {
-    let (mut probes, mut next_round, mut rounds) = (FuturesUnordered::new(), RT::Instant::now(), 0);
-    let (mut handed_over_in, mut next_warm_up) = (None, next_round);
+    let (mut probes, mut next_round) = (FuturesUnordered::new(), RT::Instant::now());
+    let (mut transfer, mut next_warm_up) = (TransferTrigger::default(), next_round);
     loop {
         tokio::select! {
             biased;
@@ -46,12 +67,7 @@ pub(crate) async fn run<RT: AsyncRuntime>(replica: Arc<Replica<RT>>, sealer: Arc
         probes.extend(peers.into_iter().map(|peer| probe(&replica, peer).boxed()));
         probes.push(probe_disk(&replica, &sealer).boxed());
         let better = better_leader(&replica);
-        rounds = if better.is_some() { rounds + 1 } else { 0 };
-        // Transfer at most once per term, because a second successor would split the votes.
-        let term = Some(replica.metrics().current_term);
-        let is_due = rounds >= ROUNDS_BEFORE_TRANSFER && handed_over_in != term;
-        if let Some(successor) = better.filter(|_| is_due) {
-            handed_over_in = term;
+        if let Some(successor) = transfer.step(better, replica.metrics().current_term) {
             tracing::warn!(
                 %successor,
                 "transferring leadership: a majority cannot reach this leader, or its disk hangs"

@@ -20,7 +20,7 @@ impl<RT: AsyncRuntime> Members<RT> {
         let voters: BTreeSet<_> = members.voter_ids().collect();
         let learners = || members.nodes().filter(|(id, _)| !voters.contains(id));
         for old in voters.iter().filter(|id| **id != metrics.id) {
-            let silent = self.replica.quorum.silence(*old);
+            let silent = self.replica.silence(*old);
             let Some(record) = members.get_node(old).filter(|_| silent >= timeout) else {
                 continue;
             };
@@ -32,7 +32,7 @@ impl<RT: AsyncRuntime> Members<RT> {
             // After the first step, the new node is a learner. If that node's disk was wiped too,
             // several learners have the same name.
             let learners = learners().filter(|(_, learner)| has_its_name(&learner.member));
-            let learner = learners.min_by_key(|(id, _)| self.replica.quorum.silence(**id));
+            let learner = learners.min_by_key(|(id, _)| self.replica.silence(**id));
             let new = waiting.filter(has_its_name);
             let Some(new) = new.or_else(|| Some(learner?.1.member.clone())) else { continue };
             let same_name = members.nodes().filter(|(_, node)| node.member.name == record.name);

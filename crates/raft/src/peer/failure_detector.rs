@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use openraft_rt::{AsyncRuntime, Instant};
+use openraft_rt::Instant;
 use parking_lot::Mutex;
 
 /// Measures the time since the last contact with another node.
@@ -35,19 +35,19 @@ impl<I: Instant> LastContactTimer<I> {
 /// A follower's failure detector for its leader. Needed because openraft keeps reporting a leader
 /// that has been unresponsive for a long time.
 #[derive(Debug)]
-pub(crate) struct LeaderDetector<RT: AsyncRuntime> {
-    silence: Mutex<Option<LastContactTimer<RT::Instant>>>,
+pub(crate) struct LeaderDetector<I> {
+    silence: Mutex<Option<LastContactTimer<I>>>,
     tick: Duration,
 }
 
-impl<RT: AsyncRuntime> LeaderDetector<RT> {
+impl<I: Instant> LeaderDetector<I> {
     pub(crate) fn new(tick: Duration) -> Self {
         Self { silence: Mutex::new(None), tick }
     }
 
     /// Records that a message from the leader has arrived.
-    pub(crate) fn record_contact(&self) {
-        *self.silence.lock() = Some(LastContactTimer::since(RT::Instant::now()));
+    pub(crate) fn record_contact(&self, now: I) {
+        *self.silence.lock() = Some(LastContactTimer::since(now));
     }
 
     /// Whether the leader is considered alive.
@@ -61,9 +61,9 @@ impl<RT: AsyncRuntime> LeaderDetector<RT> {
     }
 
     /// Suspects the leader once the time since the last contact reaches `timeout`.
-    pub(crate) fn tick(&self, timeout: Duration) {
+    pub(crate) fn tick(&self, now: I, timeout: Duration) {
         self.silence.lock().take_if(|silence| {
-            silence.tick(RT::Instant::now(), self.tick);
+            silence.tick(now, self.tick);
             silence.lasted >= timeout
         });
     }
@@ -72,6 +72,7 @@ impl<RT: AsyncRuntime> LeaderDetector<RT> {
 #[cfg(test)]
 mod tests {
     use leasehold_sim_runtime::SimRuntime;
+    use openraft_rt::AsyncRuntime;
 
     use super::*;
 
@@ -104,16 +105,16 @@ mod tests {
     #[test]
     fn a_leader_is_considered_alive_from_first_contact_until_the_timeout() {
         SimRuntime::with_seed(1).block_on(async {
-            let detector = LeaderDetector::<SimRuntime>::new(ms(50));
+            let detector = LeaderDetector::new(ms(50));
             assert!(!detector.trusts());
-            detector.record_contact();
+            detector.record_contact(At::now());
             for _ in 0..5 {
                 SimRuntime::sleep(ms(50)).await;
-                detector.tick(ms(300));
+                detector.tick(At::now(), ms(300));
                 assert!(detector.trusts());
             }
             SimRuntime::sleep(ms(50)).await;
-            detector.tick(ms(300));
+            detector.tick(At::now(), ms(300));
             assert!(!detector.trusts());
         });
     }

@@ -247,9 +247,9 @@ impl<RT: AsyncRuntime> Latencies<RT> {
     }
 
     /// Updates each peer's time since last contact, recomputes the latencies, and logs changes.
-    pub(crate) fn tick(&self, members: &Membership) {
+    pub(crate) fn tick(&self, now: RT::Instant, members: &Membership) {
         let voters: BTreeSet<NodeId> = members.voter_ids().collect();
-        let (now, tick) = (RT::Instant::now(), self.timing.heartbeat);
+        let tick = self.timing.heartbeat;
         let own = self.max_sync_latency();
         let mut state = self.state.lock();
         state.log.observe(self.reported_sync_latency(), format_args!("syncing this node's disk"));

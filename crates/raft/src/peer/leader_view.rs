@@ -8,7 +8,7 @@ use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
 use openraft::type_config::alias::WatchReceiverOf;
-use openraft_rt::AsyncRuntime;
+use openraft_rt::{AsyncRuntime, Instant};
 
 use super::directory::Directory;
 use super::failure_detector::LeaderDetector;
@@ -39,7 +39,7 @@ impl LeaderView {
 /// A watch on this node's [`LeaderView`].
 pub(crate) struct LeaderWatch<RT: AsyncRuntime> {
     pub(crate) metrics: ServerMetricsWatch<RT>,
-    pub(crate) detector: LeaderDetector<RT>,
+    pub(crate) detector: LeaderDetector<RT::Instant>,
     pub(crate) directory: Directory,
 }
 
@@ -52,7 +52,7 @@ impl<RT: AsyncRuntime> LeaderWatch<RT> {
     /// earlier terms.
     pub(crate) fn record_leader_contact(&self, vote: &Vote) {
         if vote.leader_id.term >= self.metrics.borrow_watched().vote.leader_id.term {
-            self.detector.record_contact();
+            self.detector.record_contact(RT::Instant::now());
         }
     }
 

@@ -90,7 +90,7 @@ impl<RT: AsyncRuntime> Shared<RT> {
         let reply = wire::append_reply_from_wire(reply.map_err(rpc_error)?).map_err(bad_reply)?;
         received.store(incarnations_version, Ordering::Relaxed);
         if !matches!(reply, Err(AppendError::HigherVote(_))) {
-            self.gate.record_heartbeat_response(id);
+            self.gate.record_heartbeat_response(RT::Instant::now(), id);
         }
         Ok(reply)
     }
@@ -230,13 +230,13 @@ impl<RT: AsyncRuntime> Network<RT> {
             // drops large packets.
             let next = reply.as_ref().map(LogIdOptionExt::next_index).ok();
             if next.is_some_and(|next| acknowledged.fetch_max(next, Ordering::Relaxed) >= next) {
-                shared.gate.record_heartbeat_response(id);
+                shared.gate.record_heartbeat_response(RT::Instant::now(), id);
                 return Ok(reply);
             }
             if let Some(next) = next {
                 pacer.acknowledged(next, shared.log.committed().next_index());
             }
-            shared.gate.record_append_response(id);
+            shared.gate.record_append_response(RT::Instant::now(), id);
             shared.record(id, Lane::Log, Ok(reply))
         });
         Ok(replies.boxed())
@@ -261,7 +261,7 @@ impl<RT: AsyncRuntime> Network<RT> {
     ) -> Result<SnapshotResponse<Types<RT>>, StreamingError<Types<RT>>> {
         let (shared, target) = (&self.shared, self.target());
         let id = target.node_id();
-        let _transfer = shared.gate.begin_snapshot(id);
+        let _transfer = shared.gate.begin_snapshot(RT::Instant::now(), id);
         // Check that the follower is reachable before reading the snapshot file. Openraft retries
         // several times a second while the follower is down.
         self.call(Lane::Snapshot, rpc::Introduce(pb::IntroduceRequest::default())).await?;

@@ -26,7 +26,7 @@ use crate::config::timing::Timing;
 use crate::library::types::Metrics;
 
 /// Measures how long the leader has had no responses from a majority, and decides whether it may
-/// send.
+/// send. It reads no clock.
 #[derive(Debug)]
 pub(crate) struct QuorumGate<RT: AsyncRuntime> {
     leadership: Mutex<Leadership<RT::Instant>>,
@@ -70,9 +70,9 @@ impl<I: Instant> Leadership<I> {
         Self { term, followers: BTreeMap::new(), majority: Majority::Answers, is_open: true }
     }
 
-    fn follower(&mut self, id: NodeId) -> &mut Follower<I> {
+    fn follower(&mut self, now: I, id: NodeId) -> &mut Follower<I> {
         self.followers.entry(id).or_insert_with(|| {
-            let silence = LastContactTimer::since(I::now());
+            let silence = LastContactTimer::since(now);
             Follower { silence, stall: silence, snapshot: Arc::default(), is_stall_logged: false }
         })
     }
@@ -83,26 +83,31 @@ impl<RT: AsyncRuntime> QuorumGate<RT> {
         Self { leadership: Mutex::new(Leadership::new(0)), timing }
     }
 
-    pub(crate) fn record_heartbeat_response(&self, peer: NodeId) {
-        self.leadership.lock().follower(peer).silence = LastContactTimer::since(RT::Instant::now());
+    pub(crate) fn record_heartbeat_response(&self, now: RT::Instant, peer: NodeId) {
+        self.leadership.lock().follower(now, peer).silence = LastContactTimer::since(now);
     }
 
-    pub(crate) fn record_append_response(&self, peer: NodeId) {
-        let (mut leadership, now) =
-            (self.leadership.lock(), LastContactTimer::since(RT::Instant::now()));
-        let follower = leadership.follower(peer);
-        (follower.silence, follower.stall) = (now, now);
+    pub(crate) fn record_append_response(&self, now: RT::Instant, peer: NodeId) {
+        let (mut leadership, timer) = (self.leadership.lock(), LastContactTimer::since(now));
+        let follower = leadership.follower(now, peer);
+        (follower.silence, follower.stall) = (timer, timer);
     }
 
     /// Returns a guard for a snapshot transfer. While it lives, the peer does not count as stalled.
-    pub(crate) fn begin_snapshot(&self, peer: NodeId) -> Arc<()> {
-        self.leadership.lock().follower(peer).snapshot.clone()
+    pub(crate) fn begin_snapshot(&self, now: RT::Instant, peer: NodeId) -> Arc<()> {
+        self.leadership.lock().follower(now, peer).snapshot.clone()
     }
 
     /// Updates each follower's time since last contact. `latency` is the majority's latency, and
     /// `is_heard` says whether a majority responds to the probes.
-    pub(crate) fn tick(&self, metrics: &Metrics<RT>, latency: Duration, is_heard: bool) {
-        let (now, tick) = (RT::Instant::now(), self.timing.heartbeat);
+    pub(crate) fn tick(
+        &self,
+        now: RT::Instant,
+        metrics: &Metrics<RT>,
+        latency: Duration,
+        is_heard: bool,
+    ) {
+        let tick = self.timing.heartbeat;
         let mut leadership = self.leadership.lock();
         let matched = metrics.replication.as_ref().filter(|_| metrics.state == ServerState::Leader);
         if matched.is_none() || leadership.term != metrics.current_term {
@@ -111,7 +116,7 @@ impl<RT: AsyncRuntime> QuorumGate<RT> {
         let Some(matched) = matched else { return };
         let mut silences = BTreeMap::new();
         for (id, matched) in matched.iter().filter(|(id, _)| **id != metrics.id) {
-            let follower = leadership.follower(*id);
+            let follower = leadership.follower(now, *id);
             follower.silence.tick(now, tick);
             follower.stall.tick(now, tick);
             let has_all = matched.map(|last| last.index) >= metrics.last_log_index;
@@ -163,12 +168,8 @@ impl<RT: AsyncRuntime> QuorumGate<RT> {
     }
 
     /// The time since a member last responded to this leader, counted within the current term.
-    pub(crate) fn silence(&self, peer: NodeId) -> Duration {
-        self.leadership
-            .lock()
-            .follower(peer)
-            .silence
-            .elapsed(RT::Instant::now(), self.timing.heartbeat)
+    pub(crate) fn silence(&self, now: RT::Instant, peer: NodeId) -> Duration {
+        self.leadership.lock().follower(now, peer).silence.elapsed(now, self.timing.heartbeat)
     }
 }
 
@@ -228,13 +229,13 @@ mod tests {
         {
             assert_eq!(is_majority(&members, |id| up.contains(&id.0)), is_quorum, "{up:?}");
             SimRuntime::with_seed(1).block_on(async {
-                let gate = QuorumGate::new(Timing::quick());
+                let gate = QuorumGate::<SimRuntime>::new(Timing::quick());
                 for _ in 0..100 {
                     SimRuntime::sleep(ms(50)).await;
                     for id in up {
-                        gate.record_heartbeat_response(NodeId(id));
+                        gate.record_heartbeat_response(Instant::now(), NodeId(id));
                     }
-                    gate.tick(&metrics, Duration::ZERO, false);
+                    gate.tick(Instant::now(), &metrics, Duration::ZERO, false);
                 }
                 assert_eq!(gate.is_open(metrics.current_term), is_quorum, "{up:?}");
             });
