@@ -4,4 +4,6 @@
 mod candidacy;
 mod crash_detector;
 pub(crate) mod election;
+#[cfg(test)]
+mod model;
 pub(crate) mod prober;

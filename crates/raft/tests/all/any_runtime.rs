@@ -21,6 +21,11 @@ use leasehold_raft::{
 use leasehold_sim_runtime::SimRuntime;
 use leasehold_types::{Caller, Fault, FencingToken, Renew, RequestId, Source};
 
+/// The duration of an fsync. It differs on each host, so that `replace_sleep` can slow down one disk.
+pub(crate) fn sync_time(host: u64) -> Duration {
+    Duration::from_nanos(150_000 + host)
+}
+
 pub(crate) struct SimCluster {
     pub(crate) net: Net,
     pub(crate) disks: BTreeMap<u64, FakeDisk>,
@@ -49,10 +54,10 @@ impl SimCluster {
     }
 
     async fn prepare_with(seed: u64, options: Options) -> Self {
-        let disks = (1..=3).map(|id| (id, FakeDisk::new(seed + id))).collect();
+        let disks = (1..=options.nodes).map(|id| (id, FakeDisk::new(seed + id))).collect();
         let (net, nodes, trace) = (Net::new(), BTreeMap::new(), String::new());
         let mut sim = Self { net, disks, nodes, trace, boots: 0, options, ids_from: 0 };
-        for id in 1..=3 {
+        for id in 1..=sim.options.nodes {
             sim.start_node(id).await;
         }
         sim
@@ -65,7 +70,7 @@ impl SimCluster {
 
     pub(crate) async fn start_configured(&mut self, id: u64, config: NodeConfig) {
         self.boots += 1;
-        let execution = Execution::Tasks { sync: Duration::from_micros(150) };
+        let execution = Execution::Tasks { sync: sync_time(id) };
         let boot = BootId([self.boots; 16]);
         let config = NodeConfig { execution, ..config };
         let disk = self.disks.entry(id).or_insert_with(|| FakeDisk::new(id)).mount();
@@ -213,30 +218,6 @@ fn the_simulation_is_deterministic_for_a_given_seed() {
 fn tokens_increase_and_leases_survive_with_every_seed() {
     for seed in crate::sample(100..130, 5) {
         run_trace(seed);
-    }
-}
-
-#[test]
-fn a_leader_that_can_send_but_not_receive_is_replaced_within_two_seconds() {
-    for seed in crate::sample(0..20, 4) {
-        let took = SimRuntime::with_seed(seed).block_on(async move {
-            let mut sim = SimCluster::start(seed).await;
-            let deaf = sim.leader().await;
-            sim.grant(deaf, "before").await;
-            let others: Vec<_> = sim.nodes.keys().copied().filter(|id| *id != deaf).collect();
-            others.iter().for_each(|other| sim.net.cut(*other, deaf));
-            let cut_at = virtual_now();
-            let unheard =
-                sim.nodes[&deaf].propose(Source::NODE, support::acquire("unheard", 60_000));
-            sim.grant(others[0], "after").await;
-            let took = virtual_now() - cut_at;
-            assert!(unheard.expect("the queue has room").await.is_err());
-            for node in sim.nodes.values() {
-                node.shutdown().await;
-            }
-            took
-        });
-        assert!(took < Duration::from_secs(2), "seed {seed}: {took:?}");
     }
 }
 

@@ -6,33 +6,9 @@ use crate::support;
 use crate::support::{Cluster, Options, WAIT_TIMEOUT, acquire, ask, grant, try_ask, until};
 use futures_util::future::join_all;
 use leasehold_raft::transport::{PeerFault, rpc};
-use leasehold_raft::{NodeFailure, Role, pb};
-use leasehold_types::{Fault, NodeId};
+use leasehold_raft::{NodeFailure, pb};
+use leasehold_types::Fault;
 use tokio::time::timeout;
-
-#[tokio::test]
-async fn a_leader_that_can_send_but_not_receive_is_replaced() {
-    let cluster = Cluster::start(Options::default()).await;
-    let deaf = cluster.leader().await;
-    grant(cluster.node(deaf), "before", 60_000).await;
-    for other in cluster.others(deaf) {
-        cluster.net.cut(other, deaf);
-    }
-    let heard = cluster.others(deaf)[0];
-    let status = until(cluster.node(heard), "another leader", |status| {
-        status.serving
-            && status.leader.as_ref().is_some_and(|leader| leader.node_id() != NodeId(deaf))
-    })
-    .await;
-    grant(cluster.node(heard), "meanwhile", 60_000).await;
-    cluster.net.heal();
-    until(cluster.node(deaf), "the old leader to follow", |now| {
-        now.role == Role::Follower && now.term >= status.term
-    })
-    .await;
-    cluster.settle().await;
-    cluster.shutdown().await;
-}
 
 #[tokio::test]
 async fn a_leader_fails_fast_without_a_quorum_and_resumes_when_the_quorum_returns() {
@@ -56,26 +32,6 @@ async fn a_leader_fails_fast_without_a_quorum_and_resumes_when_the_quorum_return
     }
     cluster.net.heal();
     grant(cluster.node(leader), "after", 10_000).await;
-    cluster.shutdown().await;
-}
-
-#[tokio::test]
-async fn a_rejoining_follower_does_not_depose_the_leader() {
-    let cluster = Cluster::start(Options::default()).await;
-    let leader = cluster.leader().await;
-    let term = cluster.node(leader).status().term;
-    let alone = cluster.others(leader)[0];
-    for other in cluster.others(alone) {
-        cluster.net.cut(alone, other);
-        cluster.net.cut(other, alone);
-    }
-    until(cluster.node(alone), "the silence to be noticed", |status| !status.serving).await;
-    // Wait for several election timeouts. Meanwhile the isolated node must not raise its term.
-    tokio::time::sleep(Duration::from_millis(1_500)).await;
-    cluster.net.heal();
-    grant(cluster.node(alone), "through it", 10_000).await;
-    assert_eq!(cluster.node(leader).status().term, term);
-    assert_eq!(cluster.leader().await, leader);
     cluster.shutdown().await;
 }
 

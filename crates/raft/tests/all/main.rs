@@ -5,6 +5,7 @@
 mod any_runtime;
 mod broken_entries;
 mod data_loss;
+mod elections;
 mod faults;
 mod grpc;
 mod impostors;

@@ -166,7 +166,7 @@ fn five_nodes_have_a_stable_leader_if_one_node_can_reach_all_others() {
     for (seed, hub_leads) in [(1, true), (2, false)] {
         SimRuntime::with_seed(seed).block_on(async move {
             let sim = SimCluster::start(5).await;
-            for set in crate::sample(0..1 << 6, 9) {
+            for set in crate::sample(0..1 << 6, 21) {
                 let mut nodes = sim.heal().await;
                 let hub = nodes.remove(usize::from(!hub_leads));
                 let mut pairs: Vec<_> = nodes.iter().map(|other| (hub, *other)).collect();
@@ -181,7 +181,7 @@ fn five_nodes_have_a_stable_leader_if_one_node_can_reach_all_others() {
 
 #[test]
 fn a_fully_connected_majority_has_a_stable_leader_despite_other_link_failures() {
-    for seed in crate::sample(6..54, 12) {
+    for seed in crate::sample(6..54, 24) {
         SimRuntime::with_seed(seed).block_on(async move {
             let mut random = SimRuntime::thread_rng();
             let sim = SimCluster::start(if random.random_bool(0.3) { 3 } else { 5 }).await;
@@ -211,20 +211,4 @@ fn a_fully_connected_majority_has_a_stable_leader_despite_other_link_failures() 
             sim.shutdown().await;
         });
     }
-}
-
-#[test]
-fn leadership_is_not_transferred_to_a_voter_that_cannot_send_vote_requests() {
-    SimRuntime::with_seed(1).block_on(async {
-        let sim = SimCluster::start(3).await;
-        let [leader, other, mute] = sim.heal().await[..] else { panic!("three nodes") };
-        let term = sim.leader().await.term;
-        sim.net.block_calls(mute, leader);
-        sim.net.block_calls(mute, other);
-        SimRuntime::sleep(Duration::from_secs(3)).await;
-        assert!(!sim.nodes[&leader].transfer_leadership_to(|id| id.0 == mute).await);
-        sim.assert_stable_leader(leader, "later").await;
-        assert_eq!(sim.leader().await.term, term);
-        sim.shutdown().await;
-    });
 }

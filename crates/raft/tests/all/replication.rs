@@ -3,11 +3,8 @@
 use std::time::Duration;
 
 use leasehold_core::Standing;
-use leasehold_types::NodeId;
 
-use crate::support;
-use crate::support::{Cluster, Options, WAIT_TIMEOUT, ask, grant, renew, token, until};
-use leasehold_raft::Role;
+use crate::support::{Cluster, Options, WAIT_TIMEOUT, ask, grant, renew};
 use tokio::time::timeout;
 
 #[tokio::test]
@@ -134,20 +131,5 @@ async fn acknowledged_commands_survive_killing_all_nodes() {
     assert_eq!(found, expected);
     let next = grant(cluster.node(leader), "next", 10_000).await;
     assert!(tokens.iter().all(|token| *token < next));
-    cluster.shutdown().await;
-}
-
-#[tokio::test]
-async fn leadership_is_transferred_on_request() {
-    let cluster = Cluster::start(Options::default()).await;
-    let old = cluster.leader().await;
-    assert!(cluster.node(old).transfer_leadership().await);
-    until(cluster.node(old), "another leader", |status| {
-        status.role == Role::Follower
-            && status.leader.as_ref().is_some_and(|l| l.node_id() != NodeId(old))
-    })
-    .await;
-    let outcome = ask(cluster.node(old), support::acquire("after", 10_000)).await;
-    assert!(token(&outcome).is_some());
     cluster.shutdown().await;
 }

@@ -18,7 +18,7 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use tokio::task::{JoinError, JoinHandle, unconstrained};
 
-pub use time::{SimInstant, virtual_now};
+pub use time::{SimInstant, replace_sleep, virtual_now};
 
 thread_local! {
     static RANDOM: RefCell<SmallRng> = RefCell::new(SmallRng::seed_from_u64(0));
@@ -92,7 +92,7 @@ impl AsyncRuntime for SimRuntime {
     }
 
     fn sleep(duration: Duration) -> time::Sleep {
-        Self::sleep_until(SimInstant::now() + duration)
+        Self::sleep_until(SimInstant::now() + time::sleep_duration(duration))
     }
 
     fn sleep_until(deadline: SimInstant) -> time::Sleep {

@@ -22,6 +22,7 @@ thread_local! {
     static NEXT_TIMER_ID: Cell<u64> = const { Cell::new(0) };
     /// The timers by deadline and id.
     static TIMERS: RefCell<BTreeMap<(SimInstant, u64), Waker>> = RefCell::default();
+    static REPLACED_SLEEPS: RefCell<BTreeMap<Duration, Duration>> = RefCell::default();
 }
 
 /// The virtual time since the last run on this thread began.
@@ -29,9 +30,20 @@ pub fn virtual_now() -> Duration {
     NOW.get() - START
 }
 
+/// Makes each later sleep of exactly `requested` last for `actual`. `None` undoes this. A test can
+/// slow down a disk in this way, because a simulated fsync is a sleep of a fixed duration.
+pub fn replace_sleep(requested: Duration, actual: Option<Duration>) {
+    REPLACED_SLEEPS.with_borrow_mut(|sleeps| sleeps.insert(requested, actual.unwrap_or(requested)));
+}
+
+pub(crate) fn sleep_duration(requested: Duration) -> Duration {
+    REPLACED_SLEEPS.with_borrow(|sleeps| sleeps.get(&requested).copied().unwrap_or(requested))
+}
+
 pub(crate) fn reset() {
     NOW.set(START);
     TIMERS.take();
+    REPLACED_SLEEPS.take();
 }
 
 /// Fires the next timer.

@@ -15,19 +15,31 @@ use leasehold_raft::transport::{
 };
 use leasehold_raft::{AsyncRuntime, ClusterIdentity, Member, TokioRuntime, pb};
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::Notify;
 
 use super::host_of;
 
 /// The reachable nodes, and the paths that are cut. On a cut path, messages wait until the path is
 /// healed or the sender's timeout has passed.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct Net {
     handlers: Arc<Mutex<BTreeMap<u64, Arc<dyn PeerHandler>>>>,
-    cuts: watch::Sender<BTreeSet<(u64, u64)>>,
+    paths: Arc<Mutex<Paths>>,
+    /// Not a watch channel, because that wakes its receivers in random order.
+    changes: Arc<Notify>,
     answers: Arc<Mutex<BTreeMap<u64, u64>>>,
     /// The hosts to which a snapshot was sent.
     pub snapshot_targets: Arc<Mutex<BTreeSet<u64>>>,
+}
+
+/// The state of the paths, by their source and destination.
+#[derive(Default)]
+struct Paths {
+    cut: BTreeSet<(u64, u64)>,
+    refused: BTreeSet<(u64, u64)>,
+    /// How often the connections were closed.
+    closes: BTreeMap<(u64, u64), u64>,
+    delay: Duration,
 }
 
 impl fmt::Debug for Net {
@@ -38,13 +50,7 @@ impl fmt::Debug for Net {
 
 impl Net {
     pub fn new() -> Self {
-        let cuts = watch::channel(BTreeSet::new()).0;
-        Self {
-            handlers: Arc::default(),
-            cuts,
-            answers: Arc::default(),
-            snapshot_targets: Arc::default(),
-        }
+        Self::default()
     }
 
     /// The transport of the node on host `from`.
@@ -66,7 +72,7 @@ impl Net {
     }
 
     pub fn cut(&self, from: u64, to: u64) {
-        self.cuts.send_if_modified(|cuts| cuts.insert((from, to)));
+        self.change(|paths| paths.cut.insert((from, to)));
     }
 
     /// Blocks calls from `from` to `to`, like a firewall. Calls in the other direction still work.
@@ -74,9 +80,26 @@ impl Net {
         self.cut(CALLER + from, to);
     }
 
+    /// Like [`Net::block_calls`], but the connections close, and new calls fail immediately.
+    pub fn refuse_calls(&self, from: u64, to: u64) {
+        self.change(|paths| paths.refused.insert((from, to)));
+        self.block_calls(from, to);
+        self.close(from, to);
+    }
+
+    /// Tells `from` that its connections to `to` have closed.
+    pub fn close(&self, from: u64, to: u64) {
+        self.change(|paths| *paths.closes.entry((from, to)).or_default() += 1);
+    }
+
+    /// Makes every message take longer by `delay`.
+    pub fn set_delay(&self, delay: Duration) {
+        self.change(|paths| paths.delay = delay);
+    }
+
     /// Undoes [`Net::cut`] for this path.
     pub fn heal_path(&self, from: u64, to: u64) {
-        self.cuts.send_if_modified(|cuts| cuts.remove(&(from, to)));
+        self.change(|paths| paths.cut.remove(&(from, to)));
     }
 
     /// Holds back all log entries for this node until [`Net::heal`]. Other messages still arrive.
@@ -84,13 +107,18 @@ impl Net {
         self.cut(ENTRIES, to);
     }
 
+    /// Like [`Net::hold_entries`], for the entries that this node sends. Empty appends still pass.
+    pub fn hold_entries_from(&self, from: u64) {
+        self.cut(from, ENTRIES);
+    }
+
     /// Undoes [`Net::hold_entries`] for this node.
     pub fn pass_entries(&self, to: u64) {
-        self.cuts.send_if_modified(|cuts| cuts.remove(&(ENTRIES, to)));
+        self.change(|paths| paths.cut.remove(&(ENTRIES, to)));
     }
 
     pub fn heal(&self) {
-        self.cuts.send_modify(BTreeSet::clear);
+        self.change(|paths| (paths.cut, paths.refused) = Default::default());
     }
 
     /// The number of calls that a node has answered.
@@ -104,9 +132,22 @@ impl Net {
     }
 
     async fn open(&self, from: u64, to: u64) {
-        let mut cuts = self.cuts.subscribe();
-        let open = cuts.wait_for(|cuts| !cuts.contains(&(from, to))).await;
-        assert!(open.is_ok(), "the network lives as long as its links");
+        self.wait_until(|paths| !paths.cut.contains(&(from, to))).await;
+    }
+
+    fn change<T>(&self, change: impl FnOnce(&mut Paths) -> T) {
+        change(&mut self.paths.lock());
+        self.changes.notify_waiters();
+    }
+
+    async fn wait_until(&self, wanted: impl Fn(&Paths) -> bool) {
+        loop {
+            let change = self.changes.notified();
+            if wanted(&self.paths.lock()) {
+                return;
+            }
+            change.await;
+        }
     }
 }
 
@@ -160,8 +201,12 @@ impl<RT> fmt::Debug for Link<RT> {
 impl<RT: AsyncRuntime> Link<RT> {
     /// Waits until a message has arrived. If the sender stops waiting earlier, the message is lost.
     async fn travel(&self, from: u64, to: u64) {
-        if !self.delay.is_zero() {
-            RT::sleep(self.delay).await;
+        let mut delay = self.delay;
+        if from != ENTRIES {
+            delay += self.net.paths.lock().delay;
+        }
+        if !delay.is_zero() {
+            RT::sleep(delay).await;
         }
         self.net.open(CALLER + self.from, self.to).await;
         self.net.open(from, to).await;
@@ -173,6 +218,9 @@ impl<RT: AsyncRuntime> Link<RT> {
         request: PeerRequest,
     ) -> Result<IdentifiedResponse<PeerReply>, PeerFault> {
         let (net, from, to) = (&self.net, self.from, self.to);
+        if net.paths.lock().refused.contains(&(from, to)) {
+            return Err(PeerFault::NotDelivered { why: "connection refused".to_owned() });
+        }
         self.travel(from, to).await;
         let handler = net.handler(to)?;
         let reply = handler.handle(call, request).await;
@@ -199,7 +247,10 @@ impl<RT: AsyncRuntime> Link<RT> {
 
 impl<RT: AsyncRuntime> PeerLink for Link<RT> {
     fn closed(&self) -> BoxFuture<'static, ()> {
-        std::future::pending().boxed()
+        let (net, path) = (self.net.clone(), (self.from, self.to));
+        let closes = move |paths: &Paths| paths.closes.get(&path).copied();
+        let before = closes(&net.paths.lock());
+        async move { net.wait_until(|paths| closes(paths) > before).await }.boxed()
     }
 
     fn send(
@@ -211,11 +262,20 @@ impl<RT: AsyncRuntime> PeerLink for Link<RT> {
         let link = self.clone();
         let (here, there) = (self.from, self.to);
         let request = match request {
-            PeerRequest::StreamAppend(requests) => PeerRequest::StreamAppend(self.carry(
-                self.carry(requests, ENTRIES, there),
-                here,
-                there,
-            )),
+            PeerRequest::StreamAppend(requests) => {
+                let net = self.net.clone();
+                let requests = requests.then(move |request| {
+                    let net = net.clone();
+                    async move {
+                        if !request.entries.is_empty() {
+                            net.open(here, ENTRIES).await;
+                        }
+                        request
+                    }
+                });
+                let requests = self.carry(requests.boxed(), ENTRIES, there);
+                PeerRequest::StreamAppend(self.carry(requests, here, there))
+            }
             PeerRequest::InstallSnapshot(chunks) => {
                 self.net.snapshot_targets.lock().insert(there);
                 PeerRequest::InstallSnapshot(self.carry(chunks, here, there))
