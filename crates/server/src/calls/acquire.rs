@@ -166,48 +166,65 @@ fn outcome_unknown(fault: &Fault) -> Problem {
 mod tests {
     use std::time::Duration;
 
+    use futures_util::future::BoxFuture;
     use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
     use leasehold_api::{answer_from_lease, duration_from_ms};
+    use leasehold_host::Routes;
+    use leasehold_raft::Node;
+    use tempfile::TempDir;
 
     use super::*;
     use crate::{Config, Machine};
 
-    /// Delays the hub until renewal is no longer possible, so that the call sees its grant too
-    /// late.
-    async fn grant_without_renewal(node_stops: bool) -> ClaimAnswer {
-        let directory = tempfile::tempdir().expect("a directory");
-        let text = format!(
-            "cluster_name = 'test'\nname = 'alone'\ndata_dir = {:?}\n\
-             client_listen = '127.0.0.1:1'\npeer_listen = '127.0.0.1:2'",
-            directory.path()
-        );
-        let config = Config::parse(&text).expect("a valid config");
-        let machine = Machine::open(&config).expect("a disk");
-        let node: leasehold_raft::Node =
-            crate::start::start_node(&config, machine, tokio::sync::broadcast::Sender::new(1_024))
-                .expect("a disk")
-                .0
-                .await
-                .expect("started");
-        let (routes, [hub, relay, _waiting_room, _leadership]) =
-            crate::lease_service(node.clone(), node.applied(), &config, Default::default());
-        tokio::spawn(relay);
-        node.init(vec![node.own().clone()]).await.expect("an empty disk");
-
-        let mut client = LeaseServiceClient::new(routes);
-        let acquire = |id: u8| pb::AcquireRequest {
+    fn acquire(id: u8) -> pb::AcquireRequest {
+        pb::AcquireRequest {
             resource: "r".into(),
             request_id: vec![id; 16].into(),
             ttl: Some(duration_from_ms(3_600_000)),
             wait: Some(duration_from_ms(3_600_000)),
             ..Default::default()
-        };
-        let cancel =
-            |id| pb::CancelRequest { request_id: acquire(id).request_id, work_stopped: false };
-        let mut waiter = client.clone();
+        }
+    }
+
+    /// Starts a node on which request 1 holds the resource. Also returns the tasks of the hub and of
+    /// the waiting room, which do not run yet.
+    async fn start(
+        directory: &TempDir,
+    ) -> (Node, LeaseServiceClient<Routes>, [BoxFuture<'static, ()>; 2]) {
+        let text = format!(
+            "cluster_name = 'test'\nname = 'alone'\ndata_dir = {:?}\n\
+             client_listen = '127.0.0.1:1'\npeer_listen = '127.0.0.1:2'\n\
+             timing = {{ election_min = '5s', election_max = '6s' }}",
+            directory.path()
+        );
+        let config = Config::parse(&text).expect("a valid config");
+        let machine = Machine::open(&config).expect("a disk");
+        let node: Node =
+            crate::start::start_node(&config, machine, tokio::sync::broadcast::Sender::new(1_024))
+                .expect("a disk")
+                .0
+                .await
+                .expect("started");
+        let (routes, [hub, relay, waiting_room, _leadership]) =
+            crate::lease_service(node.clone(), node.applied(), &config, Default::default());
+        tokio::spawn(relay);
+        node.init(vec![node.own().clone()]).await.expect("an empty disk");
+
+        let mut client = LeaseServiceClient::new(routes);
         while client.acquire(acquire(1)).await.is_err() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
+        (node, client, [hub, waiting_room])
+    }
+
+    /// Delays the hub until renewal is no longer possible, so that the call sees its grant too
+    /// late.
+    async fn grant_without_renewal(node_stops: bool) -> ClaimAnswer {
+        let directory = tempfile::tempdir().expect("a directory");
+        let (node, mut client, [hub, _waiting_room]) = start(&directory).await;
+        let cancel =
+            |id| pb::CancelRequest { request_id: acquire(id).request_id, work_stopped: false };
+        let mut waiter = client.clone();
         let grant = async {
             let queue =
                 |state: &leasehold_core::LeaseState| state.get("r").map(|it| it.queue_length);
@@ -234,5 +251,22 @@ mod tests {
                 tokio::time::timeout(Duration::from_secs(60), grant_without_renewal(node_stops));
             assert_eq!(granted.await.expect("in time").valid_for_ms, LeaseTtl::WAITING_MAX.as_ms());
         }
+    }
+
+    #[tokio::test]
+    async fn a_waiting_call_that_gets_no_events_ends_with_its_wait_or_with_the_waiting_room() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let (node, mut client, [_hub, waiting_room]) = start(&directory).await;
+        let mut problem_of = async |request: pb::AcquireRequest| {
+            let answer = tokio::time::timeout(Duration::from_secs(60), client.acquire(request));
+            Problem::from(&answer.await.expect("in time").expect_err("the resource is held"))
+        };
+        let waiting_room = tokio::spawn(waiting_room);
+        let [ttl, wait] = [1_000, 1].map(|ms| Some(duration_from_ms(ms)));
+        let problem = problem_of(pb::AcquireRequest { ttl, wait, ..acquire(2) }).await;
+        assert_eq!(problem, Refusal::WaitOver.into());
+        waiting_room.abort();
+        assert_eq!(problem_of(acquire(3)).await.reason(), "OUTCOME_UNKNOWN");
+        node.shutdown().await;
     }
 }

@@ -381,4 +381,16 @@ mod tests {
         let state = replayed(1, changes(vec![]));
         assert!(refused(&state, 8) && !refused(&state, 9));
     }
+
+    #[tokio::test]
+    async fn a_running_hub_that_has_lost_changes_refuses_to_read_across_the_gap() {
+        let (feed, heard) = broadcast::channel(1);
+        let replay = Replay::new(heard, 100, Box::new(|_, _| {}));
+        let (hub, task) = Hub::new(replay, Box::new(|_, _| {}));
+        for revision in [1, 2] {
+            feed.send(batch(revision, vec![ended(revision, "a", 1)])).expect("there is a receiver");
+        }
+        tokio::spawn(task.run());
+        assert!(hub.read(Revision(0)).await.is_err() && hub.read(Revision(1)).await.is_ok());
+    }
 }

@@ -1,8 +1,8 @@
 //! Tests with three nodes: forwarding, retries through other nodes, stops and restarts.
 
 use crate::common::*;
-use leasehold_api::pb::admin::v1::BackupRequest;
 use leasehold_api::pb::admin::v1::admin_service_client::AdminServiceClient;
+use leasehold_api::pb::admin::v1::{BackupRequest, TransferLeaderRequest};
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::session_response::Message;
 use tonic_health::pb::HealthCheckRequest;
@@ -267,6 +267,10 @@ async fn a_node_without_a_quorum_returns_an_error_and_is_unhealthy() {
         (health(&cluster).await? == ServingStatus::Serving).then_some(())
     })
     .await;
+    let mut waiter = cluster.lease(0);
+    granted(&mut waiter, acquire_long("r")).await;
+    let waiting = tokio::spawn(async move { waiter.acquire(acquire_waiting_short("r")).await });
+    wait_for_queue_length(&cluster.lease(0), "r", 1).await;
     cluster.stop(1).await.expect("a clean shutdown");
     // This node cannot transfer leadership, because the last other node has no majority alone. It
     // must stop anyway.
@@ -282,6 +286,11 @@ async fn a_node_without_a_quorum_returns_an_error_and_is_unhealthy() {
     let mut admin = AdminServiceClient::new(cluster.channel(0));
     let refused = within(admin.backup(BackupRequest { local: false })).await;
     assert_eq!(reason(&refused.expect_err("the backup could be stale")), "NO_LEADER");
+    let refused = within(admin.transfer_leader(TransferLeaderRequest::default())).await;
+    assert_eq!(reason(&refused.expect_err("no majority")), "NO_LEADER");
+    // The claim is queued, so the status must not say that the call had no effect.
+    let ended = within(waiting).await.expect("no panic").expect_err("its renewals fail");
+    assert_eq!(reason(&ended), "OUTCOME_UNKNOWN");
     let status = cluster.status(0).await.expect("status is always answered");
     assert_eq!((status.name.as_str(), status.members.len()), ("node-1", 3));
 }

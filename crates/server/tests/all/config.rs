@@ -149,6 +149,7 @@ fn an_out_of_range_error_includes_the_key() {
         ("election_min = \"150ms\"", "election_min = \"300ms\"", "timing.election_min"),
         ("election_min = \"150ms\"", "election_min = \"0s\"", "timing.election_min"),
         ("election_max = \"300ms\"", "election_max = \"2min\"", "timing.election_max"),
+        ("replace_emptied = \"0s\"", "replace_emptied = \"999ms\"", "timing.replace_emptied"),
         ("connections_max = 10000", "connections_max = 0", "limits.connections_max"),
         ("entries = 10000", "entries = 0", "snapshots.entries"),
         ("entries = 10000", "entries = 999", "snapshots.keep"),

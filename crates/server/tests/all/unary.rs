@@ -383,6 +383,10 @@ async fn every_invalid_field_is_reported_without_side_effects() {
         "resource",
         client.get(pb::GetRequest { resource: long.clone() }).await.map(drop),
     );
+    let grace_period_ms = 367 * 86_400_000;
+    let init = admin::InitRequest { first_token: 1, grace_period_ms, ..Default::default() };
+    let refused = AdminServiceClient::new(cluster.channel(0)).init(init).await;
+    refused_field("grace_period_ms", refused.map(drop));
     let lists = [
         ("prefix", pb::ListRequest { prefix: long.clone(), ..Default::default() }),
         ("page_size", pb::ListRequest { page_size: 1_001, ..Default::default() }),
@@ -409,6 +413,17 @@ fn refused_field(field: &str, answer: Result<(), tonic::Status>) {
     let Problem::BadField(bad) = problem(&status) else { panic!("{field}: {status:?}") };
     assert_eq!(bad.field, field);
     assert!(status.message().contains(field), "{status:?}");
+}
+
+#[tokio::test]
+async fn a_leadership_transfer_without_a_successor_fails() {
+    let cluster = Cluster::start(1).await;
+    let mut admin = AdminServiceClient::new(cluster.channel(0));
+    let failure = eventually("the node serves", async || {
+        let answer = admin.transfer_leader(admin::TransferLeaderRequest::default()).await;
+        Some(reason(&answer.expect_err("no other voter"))).filter(|it| *it != "NO_LEADER")
+    });
+    assert_eq!(failure.await, "OUTCOME_UNKNOWN");
 }
 
 #[tokio::test]
