@@ -5,10 +5,13 @@ use std::fs::{File, read_to_string};
 use std::process::Stdio;
 use std::time::Duration;
 
+use leasehold_api::pb::admin::v1::ForceReleaseRequest;
+use leasehold_api::pb::admin::v1::admin_service_client::AdminServiceClient;
 use leasehold_client::types::StoreRefusal;
 use leasehold_client::{Client, ClientConfig, Error, LeaseGuard, Mutation, Observer, StoreClient};
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::harness::wire::channel;
 use crate::harness::{Cluster, TIMEOUT, is_running, lines, text, wait_for};
 
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -82,14 +85,20 @@ async fn force_release_ends_more_shared_leases_than_fit_into_one_log_entry() {
     let cluster = Cluster::start(1).await;
     let (client, _) = connect(&cluster);
     let mut readers = Vec::new();
-    for _ in 0..42 {
-        let more = (0..100).map(|_| client.acquire("file").shared().ttl(HOUR).into_future());
-        readers.extend(more.collect::<tokio::task::JoinSet<_>>().join_all().await);
+    for (name, work_stopped, in_lock_delay) in [("stopped", true, 0), ("running", false, 4_200)] {
+        let read = |_| client.acquire(name).shared().ttl(HOUR).lock_delay(HOUR).into_future();
+        for _ in 0..42 {
+            readers
+                .extend((0..100).map(read).collect::<tokio::task::JoinSet<_>>().join_all().await);
+        }
+        wait_for_counts(&client, name, 4_200, 0).await;
+        let token = readers.last().unwrap().as_ref().unwrap().token().get();
+        let (resource, reason) = (name.into(), "test".into());
+        let force = ForceReleaseRequest { resource, token, reason, work_stopped };
+        AdminServiceClient::new(channel(cluster.address(0))).force_release(force).await.unwrap();
+        let status = client.get(name).await.unwrap();
+        assert_eq!((status.holders, status.in_lock_delay), (0, in_lock_delay), "{name}");
     }
-    wait_for_counts(&client, "file", 4_200, 0).await;
-    let token = readers[0].as_ref().unwrap().token();
-    shell(&cluster, &format!("leasehold force-release file --token {token} --reason test")).await;
-    assert_eq!(client.get("file").await.unwrap().holders, 0);
 }
 
 /// An exclusive lease on `pool` would not stop a late write to `pool#0`. So the two never exist

@@ -288,32 +288,28 @@ async fn a_bearer_token_authenticates_its_owner_and_an_allowlist_limits_connecti
     let header = format!("Bearer {token}").parse().unwrap();
     request.metadata_mut().insert("authorization", header);
     assert_eq!(reason(&plain.acquire(request).await.unwrap_err()), "NOT_AUTHENTICATED");
-    // A stream ends when its token is not valid any more.
+    // A stream ends when its token has another owner, or is not valid any more.
     files.write("bearer", &token);
     let only_ca = TlsFiles { ca: ca.clone(), ..TlsFiles::default() };
     let connector = TlsConnector::load(&only_ca, Some(files.path("bearer"))).unwrap();
     let watch = pb::WatchRequest { prefix: "jobs/".into(), after_revision: None, exact: false };
     let mut client = LeaseServiceClient::new(channel(&connector, cluster.address(0)));
-    let mut watch = client.watch(watch).await.unwrap().into_inner();
-    let mut session = client.session(futures_util::stream::pending()).await.unwrap().into_inner();
     let file = std::fs::read_to_string(files.path("access.toml")).unwrap();
     let mut store = StoreServiceClient::new(channel(&connector, cluster.store_address()));
     let refused = store.get(wire::read("jobs/a", "k")).await.unwrap_err();
     assert!(refused.message().contains("bearer:ci has no permission"), "{refused:?}");
-    files.write("access.toml", &file.replace(&digest, &sha256("new")));
+    let reassigned = file.replace("ci\"", "other\"");
+    for rules in [reassigned, file.replace(&digest, &sha256("new"))] {
+        let watch = client.watch(watch.clone()).await.unwrap().into_inner();
+        let session = client.session(futures_util::stream::pending()).await.unwrap().into_inner();
+        files.write("access.toml", &rules);
+        for stream in [watch.map(Result::err).boxed(), session.map(Result::err).boxed()] {
+            let mut errors = stream.filter_map(std::future::ready);
+            let ended = tokio::time::timeout(TIMEOUT, errors.next()).await.unwrap().unwrap();
+            assert_eq!(reason(&ended), "NOT_AUTHENTICATED");
+        }
+    }
     files.write("bearer", "new");
-    let ended = loop {
-        if let Err(ended) = watch.message().await {
-            break ended;
-        }
-    };
-    assert_eq!(reason(&ended), "NOT_AUTHENTICATED");
-    let ended = loop {
-        if let Err(ended) = tokio::time::timeout(TIMEOUT, session.message()).await.unwrap() {
-            break ended;
-        }
-    };
-    assert_eq!(reason(&ended), "NOT_AUTHENTICATED");
     // The client reads its new token, and still owns its lease.
     let deadline = std::time::Instant::now() + TIMEOUT;
     while let Err(refused) = client.release(release.clone()).await {

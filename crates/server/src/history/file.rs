@@ -127,3 +127,31 @@ fn record(saved: &pb::ClaimRecord) -> Result<Record, BadField> {
         late_renewal_ms: saved.late_renewal_ms as u32,
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use leasehold_api::pb::lease::v1::LeaseKind;
+
+    use super::*;
+
+    #[test]
+    fn a_saved_record_keeps_every_field() {
+        let saved = pb::ClaimRecord {
+            resource: "pool".into(),
+            holder: "ann".into(),
+            token: 1,
+            kind: LeaseKind::Slot.into(),
+            slot: Some(2),
+            slots: 3,
+            state: pb::ClaimState::Expired.into(),
+            since_ms: 4,
+            renewed_ms: 5,
+            end_ms: 6,
+            ttl_ms: 7,
+            lock_delay_ms: 8,
+            late_renewal_ms: 9,
+            note: String::new(),
+        };
+        assert_eq!(record(&saved).expect("a valid record").to_wire(|at| at.0), saved);
+    }
+}

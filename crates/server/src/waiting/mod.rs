@@ -307,6 +307,26 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_renewal_by_the_node_does_not_prevent_the_withdrawal_after_a_disconnect() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let node = node(directory.path()).await;
+        let (_room, mut task) = WaitingRoom::new(node.clone(), Duration::from_secs(60));
+        claim(&node, 1).await;
+        let claim = ClaimAnswer { valid_for_ms: 0, ..claim(&node, 2).await };
+        let revision = node.query(|state| state.revision()).await.expect("the node runs");
+        let withdraw = Command::Withdraw { request: claim.request, silent_after: Some(revision) };
+        let (verdict, _receiver) = oneshot::channel();
+        task.on_arrival(Arrival { caller: Caller::principal(7), claim, verdict });
+        within(node.runtime().sleep_until_some(task.schedule.next_due())).await;
+        task.renew_due_claims();
+        within(task.under_way.next()).await.expect("a renewal").1.expect("an outcome");
+
+        let outcome = within(node.propose(Source::NODE, withdraw).expect("room")).await;
+        assert_eq!(outcome.expect("an outcome").answer, Answer::Cancelled { ended: Some(None) });
+        node.shutdown().await;
+    }
+
+    #[tokio::test]
     async fn a_claim_that_cannot_be_renewed_is_reported_as_unreachable() {
         let directory = tempfile::tempdir().expect("a directory");
         let node = node(directory.path()).await;

@@ -5,14 +5,17 @@ use std::time::Duration;
 
 use crate::common::*;
 use crate::session::Session;
+use leasehold_access::{Grant, GrantKeys};
 use leasehold_api::claim_number;
-use leasehold_api::pb::admin::v1::ForceReleaseRequest;
 use leasehold_api::pb::admin::v1::admin_service_client::AdminServiceClient;
+use leasehold_api::pb::admin::v1::diagnostics_service_client::DiagnosticsServiceClient;
+use leasehold_api::pb::admin::v1::{self as admin, ClaimRecord, ClaimState, ForceReleaseRequest};
 use leasehold_api::pb::lease::v1 as pb;
 use pb::session_request::Command;
 use pb::session_response::Message;
 use pb::{EventKind, LeaseKind, claim::Standing};
 
+const GRANT_KEY: &[u8] = &[b'a'; 64];
 const LONG_TTL: Duration = Duration::from_secs(1_800);
 const TTL_IN_QUEUE: Duration = Duration::from_secs(30);
 
@@ -65,7 +68,20 @@ async fn send(client: &Lease, session: &mut Option<Session>, command: Command) -
     }
 }
 
-async fn follow(cluster: &Cluster, case: Case) {
+/// The history of a prefix, without the rivals' claims and without wall-clock times of claims.
+async fn history(cluster: &Cluster, prefix: &str) -> admin::HistoryResponse {
+    let mut client = DiagnosticsServiceClient::new(cluster.channel(0));
+    let request =
+        admin::HistoryRequest { prefix: prefix.into(), limit: 1_000, ..Default::default() };
+    let mut history = with_retries(async || client.history(request.clone()).await).await;
+    history.claims.retain(|claim| claim.holder == "ann");
+    for claim in &mut history.claims {
+        (claim.since_ms, claim.renewed_ms, claim.end_ms) = (0, 0, 0);
+    }
+    history
+}
+
+async fn follow(cluster: &Cluster, cluster_id: &str, case: Case) {
     let Case { kind, in_session, waits, end, work_stopped } = case;
     let (resource, holder, mut client) = (format!("{case:?}"), "ann".to_owned(), cluster.lease(0));
     let watch = pb::WatchRequest { prefix: resource.clone(), after_revision: None, exact: true };
@@ -113,10 +129,22 @@ async fn follow(cluster: &Cluster, case: Case) {
         release(&mut client.clone(), rival).await;
     };
     let (first, ()) = tokio::join!(send(&client, &mut session, request.clone()), let_in);
+    let pushed = match &mut session {
+        Some(session) if waits => Some(session.next_pushed_event().await),
+        _ => None,
+    };
     let renew = pb::RenewRequest { tokens: vec![], request_ids: vec![request_id.clone()] };
     let renewed = send(&client, &mut session, Command::Renew(renew)).await;
     let Some(Standing::Lease(held)) = &renewed else { panic!("{case:?}") };
     let token = held.token;
+    let fenced_as = slot.map(|slot| format!("{resource}#{slot}"));
+    let proof = GrantKeys::read(GRANT_KEY).unwrap().prove(&Grant {
+        cluster_id,
+        resource: fenced_as.as_ref().unwrap_or(&resource),
+        token,
+        is_shared: case.kind == LeaseKind::Shared,
+    });
+    let proof = bytes::Bytes::copy_from_slice(proof.as_bytes());
     let lease = pb::Lease {
         resource: resource.clone(),
         token,
@@ -127,7 +155,8 @@ async fn follow(cluster: &Cluster, case: Case) {
         kind,
         slot,
         slots,
-        fenced_as: slot.map_or_else(String::new, |slot| format!("{resource}#{slot}")),
+        fenced_as: fenced_as.unwrap_or_default(),
+        proof: proof.clone(),
         ..Default::default()
     };
     assert_eq!(renewed, Some(Standing::Lease(Box::new(lease.clone()))));
@@ -146,8 +175,25 @@ async fn follow(cluster: &Cluster, case: Case) {
     let state = get(&mut client, &resource).await;
     assert_eq!(state.holders, if slot.is_some() { 2 } else { 1 });
     let shown = state.lease.into_iter().chain(state.other_leases).next_back().unwrap();
-    let public = pb::Lease { note: "second".into(), request_id: Default::default(), ..lease };
+    let public = pb::Lease {
+        note: "second".into(),
+        request_id: Default::default(),
+        proof: Default::default(),
+        ..lease
+    };
     assert_eq!(pb::Lease { valid_for: ttl, ..shown }, public);
+    let record = |state: ClaimState| ClaimRecord {
+        resource: resource.clone(),
+        holder: holder.clone(),
+        token,
+        slot,
+        state: state.into(),
+        ..Default::default()
+    };
+    let ttl_ms = LONG_TTL.as_millis() as u64;
+    let live =
+        ClaimRecord { kind, slots, ttl_ms, note: "second".into(), ..record(ClaimState::Held) };
+    assert_eq!(history(cluster, &resource).await.claims, [live]);
 
     let (claim, name) = (claim_number(&request_id), resource.clone());
     match end {
@@ -156,7 +202,7 @@ async fn follow(cluster: &Cluster, case: Case) {
             send(&client, &mut session, Command::Release(release)).await;
         }
         End::Cancel => {
-            let cancel = pb::CancelRequest { request_id, work_stopped };
+            let cancel = pb::CancelRequest { request_id: request_id.clone(), work_stopped };
             send(&client, &mut session, Command::Cancel(cancel)).await;
         }
         End::Force => {
@@ -177,6 +223,19 @@ async fn follow(cluster: &Cluster, case: Case) {
     };
     assert_eq!(state.lock_delays, Vec::from_iter((!work_stopped).then_some(closed)), "{case:?}");
     assert_eq!(state.in_lock_delay, u64::from(!work_stopped));
+    let ended = record(if end == End::Force { ClaimState::Forced } else { ClaimState::Released });
+    let lock_delay_ms = if work_stopped { 0 } else { 2 * ttl_ms };
+    let records = history(cluster, &resource).await.claims;
+    // On a busy machine, the first renewal after the queue can be late.
+    let late_renewal_ms = if waits { records[0].late_renewal_ms } else { 0 };
+    assert_eq!(
+        records[0],
+        ClaimRecord { kind, slots, ttl_ms, lock_delay_ms, late_renewal_ms, ..ended }
+    );
+    assert_eq!(
+        records[1..],
+        Vec::from_iter((!work_stopped).then(|| record(ClaimState::LockDelay)))
+    );
 
     let event = |what: EventKind, ttl, note: &str| pb::Event {
         kind: what.into(),
@@ -200,6 +259,10 @@ async fn follow(cluster: &Cluster, case: Case) {
             ..event(EventKind::Released, None, "")
         },
     ];
+    if let Some(pushed) = pushed {
+        let grant = pb::Event { request_id, proof: Some(proof), ..events[1].clone() };
+        assert_eq!(pb::Event { revision: 0, ..pushed }, grant);
+    }
     let (events, mut seen) = (&events[usize::from(!waits)..], Vec::new());
     within(async {
         while seen.len() < events.len() {
@@ -214,7 +277,8 @@ async fn follow(cluster: &Cluster, case: Case) {
 
 #[tokio::test]
 async fn every_response_and_event_includes_the_lease_options() {
-    let cluster = Cluster::start(1).await;
+    let mut cluster = Cluster::start_with_grant_key(GRANT_KEY).await;
+    let id = cluster.status(0).await.expect("a status").cluster_id;
     let mut cases = Vec::new();
     for kind in [LeaseKind::Exclusive, LeaseKind::Shared, LeaseKind::Slot] {
         for end in [End::Release, End::Cancel, End::Force] {
@@ -228,5 +292,12 @@ async fn every_response_and_event_includes_the_lease_options() {
     }
     // The token of a shared lease does not identify a single reader.
     cases.retain(|case| (case.kind, case.end) != (LeaseKind::Shared, End::Release));
-    futures_util::future::join_all(cases.into_iter().map(|case| follow(&cluster, case))).await;
+    futures_util::future::join_all(cases.into_iter().map(|case| follow(&cluster, &id, case))).await;
+
+    let before = history(&cluster, "").await;
+    cluster.stop(0).await.expect("a clean shutdown");
+    cluster.restart(0).await;
+    let after = history(&cluster, "").await;
+    assert_eq!(after.claims, before.claims);
+    assert_eq!(after.forced_releases, before.forced_releases);
 }

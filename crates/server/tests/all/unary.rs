@@ -110,16 +110,16 @@ async fn an_unknown_token_or_a_token_for_another_resource_is_refused() {
 
 #[tokio::test]
 async fn refusals_and_forced_releases_are_redacted_by_the_permissions_for_their_own_resource() {
-    let rules = |may_force: &str| {
+    let rules = |may_force: &[&str]| {
         format!(
             "rule = [
                 {{ principals = ['anonymous'], may = ['admin', 'hold'], resources = [''] }},
                 {{ principals = ['anonymous'], may = ['inspect'], resources = ['any', 'open/'] }},
-                {{ principals = ['anonymous'], may = ['force'], resources = ['{may_force}'] }},
+                {{ principals = ['anonymous'], may = ['force'], resources = {may_force:?} }},
             ]"
         )
     };
-    let cluster = Cluster::start_with_access(&rules("")).await;
+    let cluster = Cluster::start_with_access(&rules(&[""])).await;
     let (mut client, mut operator) =
         (cluster.lease(0), AdminServiceClient::new(cluster.channel(0)));
     for name in ["open/a", "open/b", "secret/a"] {
@@ -139,13 +139,28 @@ async fn refusals_and_forced_releases_are_redacted_by_the_permissions_for_their_
 
     let digest = async || cluster.status(0).await.map(|status| status.access_digest);
     let old = digest().await.expect("a status");
-    std::fs::write(cluster.access_file(), rules("open/a")).unwrap();
+    std::fs::write(cluster.access_file(), rules(&["open/a", "open/c/", "secret/"])).unwrap();
     eventually("the new rules hold", async || digest().await.filter(|new| *new != old)).await;
     let request = admin::HistoryRequest { prefix: "open/".into(), ..Default::default() };
     let history = DiagnosticsServiceClient::new(cluster.channel(0)).history(request).await;
     let forced = history.expect("allowed").into_inner().forced_releases;
     let forced: Vec<_> = forced.iter().map(|it| (&*it.resource, &*it.principal)).collect();
     assert_eq!(forced, [("open/a", "anonymous"), ("open/b", "")]);
+
+    for name in ["open/a", "open/b", "open/c/d"] {
+        granted(&mut client, acquire_long(name)).await;
+    }
+    let request = admin::HistoryRequest { prefix: "open/".into(), limit: 1, ..Default::default() };
+    let history = DiagnosticsServiceClient::new(cluster.channel(0)).history(request).await;
+    let resources = history.expect("allowed").into_inner().resources;
+    assert_eq!(Vec::from_iter(resources.iter().map(|it| it.may_force)), [true, false, true]);
+    // A listing by principal needs both permissions for its whole prefix.
+    for prefix in ["", "open/", "open/a", "open/b", "open/c/", "secret/"] {
+        let (principal, is_allowed) = ("cn:ann".into(), prefix == "open/c/");
+        let list = pb::ListRequest { prefix: prefix.into(), principal, ..Default::default() };
+        let refusal = client.list(list).await.err().map(|status| reason(&status));
+        assert_eq!(refusal, (!is_allowed).then_some("NOT_ALLOWED"), "{prefix:?}");
+    }
 }
 
 #[tokio::test]

@@ -72,6 +72,13 @@ impl Cluster {
         Self::start_in(directory, 1, NodeLimits::default()).await
     }
 
+    /// Starts one node that proves its grants with this key.
+    pub(crate) async fn start_with_grant_key(key: &[u8]) -> Self {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        std::fs::write(directory.path().join("grant.keys"), key).expect("a new file");
+        Self::start_in(directory, 1, NodeLimits::default()).await
+    }
+
     pub(crate) fn access_file(&self) -> PathBuf {
         self.directory.path().join("access.toml")
     }
@@ -110,8 +117,11 @@ impl Cluster {
             node.client_port,
             node.peer_port,
         );
-        if self.access_file().exists() {
-            text += &format!("access = {:?}\n", self.access_file());
+        let grant_keys = self.directory.path().join("grant.keys");
+        for (key, file) in [("access", self.access_file()), ("grant_keys", grant_keys)] {
+            if file.exists() {
+                text += &format!("{key} = {file:?}\n");
+            }
         }
         // Call deadlines are derived from these timings. A single node does not need fast
         // elections, and its tests rarely retry.
