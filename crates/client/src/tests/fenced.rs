@@ -88,14 +88,39 @@ async fn a_holder_can_write_between_the_stop_notice_and_lease_expiry() {
 }
 
 #[tokio::test]
-async fn writes_carry_the_proof_of_the_latest_renewal() {
-    let Fixture { store, client, guard, clock, .. } = fixture().await;
-    let (fenced, first) = (client.fenced(&guard), guard.proof());
-    clock.advance(TTL / 3);
-    let latest = until("a new proof", || guard.proof().filter(|it| Some(*it) != first)).await;
-    within(fenced.once("today", async { Ok::<_, Error>(()) })).await.unwrap();
-    within(fenced.put("k", "a")).await.unwrap();
-    assert!(store.log().iter().all(|write| write.proof == leasehold_api::proof_to_wire(latest)));
+async fn every_request_carries_the_name_token_cluster_id_and_latest_proof_of_any_lease() {
+    for (name, is_own) in
+        ["exclusive", "shared", "slot#1"].map(|it| [(it, true), (it, false)]).concat()
+    {
+        let (cluster, clock) = FakeCluster::start(1).await;
+        let client = client(cluster.endpoints(), &clock);
+        let request = match name {
+            "exclusive" => client.acquire(name),
+            "shared" => client.acquire(name).shared(),
+            _ => client.acquire("slot").slots(2),
+        };
+        let guard = within(request.ttl(TTL)).await.unwrap();
+        let (store, address) = FakeStore::start().await;
+        let client = StoreClient::new(&address).unwrap();
+        let (own, first) = (client.fenced(&guard), guard.proof());
+        clock.advance(TTL / 3);
+        let latest = until("a new proof", || guard.proof().filter(|it| Some(*it) != first)).await;
+        let fenced = if is_own { own } else { client.fenced_by(&guard.grant()).unwrap() };
+        within(fenced.get("k")).await.unwrap();
+        assert_eq!(within(fenced.list("")).await.unwrap().len(), 3, "all pages");
+        let mut has_run = false;
+        let work = async {
+            has_run = true;
+            Ok::<_, Error>(())
+        };
+        let once = within(fenced.once("today", work)).await.is_ok();
+        let put = within(fenced.put("k", "a")).await.is_ok();
+        assert_eq!([has_run, once, put, !store.log().is_empty()], [name != "shared"; 4], "{name}");
+        let mut fences = store.fences();
+        fences.dedup();
+        let proof = leasehold_api::proof_to_wire(latest);
+        assert_eq!(fences, [(name.into(), Some(1), CLUSTER_ID.into(), proof)]);
+    }
 }
 
 #[tokio::test]
@@ -357,16 +382,6 @@ async fn an_invalid_write_does_not_consume_a_sequence_number() {
     }
     within(fenced.put("k", "a")).await.unwrap();
     assert_eq!(store.sequences(), [1]);
-}
-
-#[tokio::test]
-async fn a_fenced_read_raises_the_high_water_mark_first() {
-    let Fixture { store, client, guard, .. } = fixture().await;
-    let fenced = client.fenced(&guard);
-    within(fenced.get("k")).await.unwrap();
-    assert_eq!(within(fenced.list("")).await.unwrap().len(), 3, "all pages");
-    assert_eq!(client.get("r", "k", None).await.unwrap().mark.token, 1);
-    assert_eq!(store.value(), "");
 }
 
 #[tokio::test]

@@ -5,7 +5,7 @@ use super::support::{client, ms, within};
 use crate::{Client, ClientConfig, Error, WatchEventKind};
 use leasehold_api::Problem;
 use leasehold_api::pb::lease::v1 as pb;
-use leasehold_types::{AccessRefusal, Revision, WatchRefusal};
+use leasehold_types::{Revision, WatchRefusal};
 use tonic::Status;
 
 fn event(revision: u64) -> pb::Event {
@@ -183,24 +183,6 @@ async fn an_observer_reports_each_change_of_the_exclusive_lease_and_nothing_else
         [Some(1)],
         "the watch begins at the revision of the read"
     );
-}
-
-#[tokio::test]
-async fn a_worker_watches_from_its_listing_and_survives_compaction_and_token_rotation() {
-    let (cluster, clock) = FakeCluster::start(1).await;
-    let compacted = Problem::from(WatchRefusal::NotRetained { asked: 7, oldest: 9 });
-    let rotated = Problem::from(AccessRefusal::NotAuthenticated { why: "rotated".into() });
-    cluster.next_watch(vec![Err(compacted.into())]);
-    cluster.next_watch(vec![message(&[], 7), Err(rotated.into())]);
-    let kind = pb::EventKind::NoteSet.into();
-    let own = pb::Event { kind, token: 1, note: "shards=1".into(), ..event(8) };
-    // On a slow machine, a retry can consume a scripted watch.
-    for _ in 0..10 {
-        cluster.next_watch(vec![Ok(pb::WatchResponse { events: vec![own.clone()], revision: 8 })]);
-    }
-    let shards = client(cluster.endpoints(), &clock).shards("orders", 1, "a").start().unwrap();
-    assert!(within(shards.next()).await.unwrap().is_some());
-    assert_eq!(requested_revisions(&cluster)[..3], [Some(7); 3]);
 }
 
 #[tokio::test]

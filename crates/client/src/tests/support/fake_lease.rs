@@ -19,7 +19,7 @@ use leasehold_api::{
     CheckedCancel, CheckedRelease, Problem, acquire_from_wire, duration_from_ms, renew_from_wire,
 };
 use leasehold_clock::Clock;
-use leasehold_types::{Address, Caller, Fault, RequestId};
+use leasehold_types::{Acquire, Address, Caller, Fault, RequestId};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
@@ -49,7 +49,7 @@ pub struct Faults {
     pub watches_hang: bool,
     /// Does not push grant events.
     pub no_pushes: bool,
-    /// Refuses new streams.
+    /// Refuses new streams, Status and List.
     pub down: bool,
 }
 
@@ -72,6 +72,8 @@ struct Shared {
     watches: VecDeque<Vec<Result<pb::WatchResponse, Status>>>,
     watched: Vec<pb::WatchRequest>,
     notes: Vec<(String, u64)>,
+    /// The only leases that Get and List report.
+    listed: Vec<pb::Lease>,
     /// If set, the test serves the sessions. These are the new ones.
     sessions: Option<Vec<Session>>,
 }
@@ -145,6 +147,11 @@ impl FakeCluster {
         (cluster, config)
     }
 
+    /// Makes an in-memory cluster serve its sessions itself.
+    pub fn serve_sessions(&self) {
+        self.shared.lock().sessions = None;
+    }
+
     pub fn take_sessions(&self) -> Vec<Session> {
         self.shared.lock().sessions.replace(Vec::new()).expect("an in-memory cluster")
     }
@@ -191,6 +198,11 @@ impl FakeCluster {
     /// Scripts one more watch: the messages that it sends before its stream ends.
     pub fn next_watch(&self, messages: Vec<Result<pb::WatchResponse, Status>>) {
         self.shared.lock().watches.push_back(messages);
+    }
+
+    /// Scripts the leases that Get and the last page of List report.
+    pub fn set_listed(&self, leases: Vec<pb::Lease>) {
+        self.shared.lock().listed = leases;
     }
 
     /// The watch requests received so far.
@@ -244,6 +256,11 @@ impl FakeCluster {
 
     pub fn is_free(&self, resource: &str) -> bool {
         self.holder(resource).is_none()
+    }
+
+    /// The requests of the lease and of the waiting claims.
+    pub fn claims(&self, resource: &str) -> Vec<Acquire> {
+        self.shared.lock().resources.get(resource).map(Model::claims).unwrap_or_default()
     }
 
     pub fn grants(&self, resource: &str) -> usize {
@@ -488,7 +505,11 @@ impl LeaseService for FakeNode {
         request: Request<pb::GetRequest>,
     ) -> Result<Response<pb::GetResponse>, Status> {
         let resource = request.into_inner().resource;
-        let state = pb::ResourceState { resource, ..pb::ResourceState::default() };
+        let listed = &self.cluster.shared.lock().listed;
+        let mut leases = listed.iter().filter(|it| it.resource == resource).cloned();
+        let (lease, other_leases) = (leases.next(), leases.collect());
+        let state =
+            pb::ResourceState { resource, lease, other_leases, ..pb::ResourceState::default() };
         Ok(Response::new(pb::GetResponse { state: Some(state), revision: 1 }))
     }
 
@@ -496,16 +517,24 @@ impl LeaseService for FakeNode {
         &self,
         request: Request<pb::ListRequest>,
     ) -> Result<Response<pb::ListResponse>, Status> {
+        if self.cluster.shared.lock().nodes[&self.node].faults.down {
+            return Err(Status::unavailable("down"));
+        }
         // There are three pages with one resource each. Each page has a later revision.
-        let page = request
-            .into_inner()
-            .page_token
-            .strip_prefix('p')
-            .map_or(0, |at| at.parse::<u64>().expect("our own token"));
+        let pb::ListRequest { prefix, page_token, .. } = request.into_inner();
+        let page =
+            page_token.strip_prefix('p').map_or(0, |at| at.parse::<u64>().expect("our own token"));
         let state = pb::ResourceState { resource: format!("r{page}"), ..Default::default() };
+        let mut resources = vec![state];
+        for lease in &self.cluster.shared.lock().listed {
+            if page == 2 && lease.resource.starts_with(&prefix) {
+                let (resource, lease) = (lease.resource.clone(), Some(lease.clone()));
+                resources.push(pb::ResourceState { resource, lease, ..Default::default() });
+            }
+        }
         Ok(Response::new(pb::ListResponse {
             next_token: 1,
-            resources: vec![state],
+            resources,
             next_page_token: if page < 2 { format!("p{}", page + 1) } else { String::new() },
             revision: 7 + page,
         }))

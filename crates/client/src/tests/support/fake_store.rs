@@ -55,6 +55,9 @@ impl WriteFault {
     }
 }
 
+/// The resource, token, cluster id and proof of a request.
+pub type Fence = (String, Option<u64>, String, bytes::Bytes);
+
 #[derive(Default)]
 struct Shared {
     mark: (u64, u64),
@@ -62,6 +65,7 @@ struct Shared {
     revision: u64,
     last: pb::WriteResponse,
     log: Vec<pb::WriteRequest>,
+    fences: Vec<Fence>,
     faults: VecDeque<WriteFault>,
     database_id: u64,
     streams: usize,
@@ -113,8 +117,14 @@ impl FakeStore {
         self.shared.lock().log.iter().map(|write| write.sequence).collect()
     }
 
-    fn read(&self, token: Option<u64>) -> Result<pb::Mark, Status> {
-        let mut shared = self.shared.lock();
+    /// What each read and write has presented.
+    pub fn fences(&self) -> Vec<Fence> {
+        self.shared.lock().fences.clone()
+    }
+
+    fn read(&self, fence: Fence) -> Result<pb::Mark, Status> {
+        let (mut shared, token) = (self.shared.lock(), fence.1);
+        shared.fences.push(fence);
         if let Some(token) = token {
             if token < shared.mark.0 {
                 return Err(Problem::from(stale(token, shared.mark)).into());
@@ -172,6 +182,8 @@ impl FakeStore {
     ) -> (Option<WriteFault>, Result<pb::WriteResponse, Problem>) {
         let mut shared = self.shared.lock();
         shared.log.push(write.clone());
+        let pb::WriteRequest { resource, token, cluster_id, proof, .. } = write.clone();
+        shared.fences.push((resource, Some(token), cluster_id, proof));
         let fault = shared.faults.pop_front();
         let outcome = fault.is_none_or(WriteFault::applies).then(|| shared.write(&write));
         if fault.is_some_and(WriteFault::overtakes) {
@@ -239,8 +251,8 @@ impl StoreService for FakeStore {
         &self,
         request: Request<pb::GetRequest>,
     ) -> Result<Response<pb::GetResponse>, Status> {
-        let pb::GetRequest { key, token, .. } = request.into_inner();
-        let mark = self.read(token)?;
+        let pb::GetRequest { key, resource, token, cluster_id, proof, .. } = request.into_inner();
+        let mark = self.read((resource, token, cluster_id, proof))?;
         let value = self.shared.lock().value.clone().into();
         let entry = pb::Entry { key, value, version: 1, token: mark.token };
         let entry = (!entry.value.is_empty()).then_some(entry);
@@ -252,8 +264,9 @@ impl StoreService for FakeStore {
         request: Request<pb::ListRequest>,
     ) -> Result<Response<pb::ListResponse>, Status> {
         // There are three pages with one key each.
-        let pb::ListRequest { page_token, token, .. } = request.into_inner();
-        let mark = self.read(token)?;
+        let pb::ListRequest { page_token, resource, token, cluster_id, proof, .. } =
+            request.into_inner();
+        let mark = self.read((resource, token, cluster_id, proof))?;
         let (key, next) = match page_token.as_str() {
             "" => ("a", "a"),
             "a" => ("b", "b"),

@@ -56,6 +56,10 @@ impl Model {
         self.claims.iter().find_map(|claim| claim.token)
     }
 
+    pub fn claims(&self) -> Vec<Acquire> {
+        self.claims.iter().map(|claim| claim.ask.clone()).collect()
+    }
+
     pub fn end_reason(&self, id: RequestId) -> Option<EndReason> {
         self.ended.get(&id).copied()
     }

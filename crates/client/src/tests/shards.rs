@@ -1,0 +1,221 @@
+//! One worker of a shard group, in virtual time. The tests script the other workers.
+//!
+//! The fake cluster grants one shard at a time, so the rest of the share stays queued. Its clock
+//! stands still, so no lease expires.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leasehold_api::pb::lease::v1 as pb;
+use leasehold_api::{Problem, duration_from_std};
+use leasehold_types::{AccessRefusal, WatchRefusal};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::support::fake_lease::FakeCluster;
+use super::support::{ManualClock, ms, within};
+use crate::lease::message::Command;
+use crate::{Client, Error, Shard, Shards, ShardsBuilder};
+
+const TTL: Duration = Duration::from_secs(3);
+/// Longer than the reconnect of a watch.
+const RECONNECT: Duration = Duration::from_secs(6);
+/// Longer than any backoff or request timeout.
+const SETTLE: Duration = Duration::from_secs(40);
+const OWN: &str = "orders/workers/1";
+
+struct Fixture {
+    cluster: FakeCluster,
+    client: Client,
+    clock: Arc<ManualClock>,
+}
+
+impl Fixture {
+    fn new(listed: Vec<pb::Lease>) -> Self {
+        let clock = Arc::default();
+        let (cluster, config) = FakeCluster::in_memory(&clock);
+        cluster.serve_sessions();
+        cluster.set_listed(listed);
+        cluster.next_watch(vec![Ok(pb::WatchResponse { events: vec![], revision: 7 })]);
+        Self { cluster, client: Client::new(config).unwrap(), clock }
+    }
+
+    fn worker(&self, count: u32) -> ShardsBuilder {
+        self.client.shards("orders", count, "1").ttl(TTL)
+    }
+
+    async fn share(&self) -> usize {
+        sleep(RECONNECT).await;
+        self.cluster.claims("orders").len()
+    }
+
+    /// Whether the first shard was released without a lock-delay. `None` if it was not released.
+    fn work_stopped(&self) -> Option<bool> {
+        self.cluster.ends().into_iter().find_map(|end| match end {
+            Command::Release { resource, work_stopped, .. } => {
+                (resource.as_str() == "orders").then_some(work_stopped)
+            }
+            _ => None,
+        })
+    }
+}
+
+/// The lease of a worker, which is named after its token.
+fn member(token: u64, count: u32) -> pb::Lease {
+    pb::Lease {
+        resource: format!("orders/workers/{token}"),
+        holder: token.to_string(),
+        token,
+        note: format!("shards={count}"),
+        ttl: Some(duration_from_std(TTL)),
+        valid_for: Some(duration_from_std(TTL)),
+        ..Default::default()
+    }
+}
+
+async fn next(shards: &Shards) -> Shard {
+    timeout(SETTLE, shards.next()).await.unwrap().unwrap().unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_share_follows_each_event_and_each_new_listing() {
+    use pb::EventKind::{Expired, Granted, NoteSet, Queued, Released};
+    let fixture = Fixture::new(vec![member(1, 12)]);
+    let (cluster, _shards) = (&fixture.cluster, fixture.worker(12).start().unwrap());
+    assert_eq!(fixture.share().await, 12);
+    let compacted = Problem::from(WatchRefusal::NotRetained { asked: 7, oldest: 9 });
+    let rotated = Problem::from(AccessRefusal::NotAuthenticated { why: "rotated".into() });
+    for (end, workers) in [(&compacted, 3), (&rotated, 2), (&compacted, 1)] {
+        let empty = || Ok(pb::WatchResponse { events: vec![], revision: 7 });
+        cluster.set_listed((1..=workers).map(|token| member(token, 12)).collect());
+        cluster.next_watch(vec![empty(), Err(end.clone().into())]);
+        cluster.next_watch(vec![empty()]);
+        assert_eq!(fixture.share().await as u64, 12 / workers, "{end}");
+    }
+    for request in cluster.watched() {
+        assert_eq!((request.prefix.as_str(), request.after_revision), ("orders/workers/", Some(7)));
+    }
+    for (revision, (kind, token, note, share)) in (8..).zip([
+        (Granted, 4, "shards=12", 6),
+        (Granted, 5, "shards=12 at_most=2", 5),
+        (Queued, 0, "shards=12", 5),
+        (NoteSet, 4, "shards=12 failing", 10),
+        (NoteSet, 4, "shards=12", 5),
+        (Expired, 5, "shards=12", 6),
+        (Released, 4, "shards=12", 12),
+    ]) {
+        let pb::Lease { resource, holder, ttl, .. } = member(token, 12);
+        let mut event = pb::Event { revision, resource, holder, token, ttl, ..Default::default() };
+        (event.kind, event.note) = (kind.into(), note.into());
+        cluster.next_watch(vec![Ok(pb::WatchResponse { events: vec![event], revision })]);
+        assert_eq!(fixture.share().await, share, "{kind:?} {token} {note}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shard_is_released_after_its_work_and_skips_the_lock_delay_only_if_the_work_finished() {
+    for cause in ["leave", "drop", "lost membership"] {
+        for (delay, finishes) in [ms(10), TTL * 3].map(|it| [(it, true), (it, false)]).concat() {
+            println!("{cause}, {delay:?}, finishes: {finishes}");
+            let fixture = Fixture::new(vec![member(1, 1)]);
+            let (cluster, shards) = (&fixture.cluster, fixture.worker(1).start().unwrap());
+            let (shard, mut leaving) = (next(&shards).await, None);
+            match cause {
+                "leave" => leaving = Some(tokio::spawn(async move { shards.leave().await })),
+                "drop" => drop(shards),
+                _ => {
+                    let request = cluster.claims(OWN)[0].request;
+                    cluster.apply(&Command::Cancel { request, work_stopped: true });
+                    cluster.set_listed(vec![member(2, 1)]);
+                    fixture.clock.advance(TTL / 3);
+                }
+            }
+            within(shard.notice()).await;
+            sleep(delay).await;
+            assert_eq!((fixture.work_stopped(), shard.check().is_ok()), (None, true));
+            assert!(leaving.as_ref().is_none_or(|it| !it.is_finished()));
+            let lease = shard.lease().clone();
+            if finishes {
+                shard.finish()
+            } else {
+                drop(shard)
+            }
+            match leaving {
+                Some(leaving) => within(leaving).await.unwrap().unwrap(),
+                None => sleep(TTL).await,
+            }
+            assert_eq!((fixture.work_stopped(), lease.check().is_ok()), (Some(finishes), false));
+            let has_left = cause != "lost membership";
+            assert_eq!([cluster.is_free(OWN), cluster.is_free("orders")], [has_left; 2]);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shard_has_the_workers_options_and_needs_no_lock_delay_if_it_was_never_started() {
+    for leaves in [true, false] {
+        let fixture = Fixture::new(vec![member(1, 2)]);
+        let shards = fixture.worker(2).lock_delay(TTL).note("host:1").at_most(2).start().unwrap();
+        assert_eq!(fixture.share().await, 2);
+        for (name, note, delay) in [("orders", "host:1", 3_000), (OWN, "shards=2 at_most=2", 0)] {
+            let ask = fixture.cluster.claims(name).remove(0);
+            assert_eq!((ask.holder.as_str(), ms(ask.ttl.as_ms())), ("1", TTL));
+            assert_eq!((ask.terms.note.as_str(), ask.terms.lock_delay.as_ms()), (note, delay));
+        }
+        if leaves {
+            within(shards.leave()).await.unwrap()
+        } else {
+            drop(shards)
+        }
+        assert_eq!((fixture.share().await, fixture.work_stopped()), (0, Some(true)));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn work_that_ends_without_a_notice_backs_off_and_marks_the_worker_as_failing_for_a_while() {
+    let fixture = Fixture::new(vec![member(1, 1)]);
+    let shards = fixture.worker(1).start().unwrap();
+    let sent_notes = || Vec::from_iter(fixture.cluster.notes().into_iter().map(|(note, _)| note));
+    let (mut shard, mut notes) = (next(&shards).await, Vec::new());
+    for backoffs in [&[1, 2, 4, 8, 16, 30, 30][..], &[1]] {
+        notes.push("shards=1 failing");
+        for &seconds in backoffs {
+            let ended = Instant::now();
+            if seconds == 1 {
+                shard.finish()
+            } else {
+                drop(shard)
+            }
+            shard = next(&shards).await;
+            assert_eq!((ended.elapsed().as_secs(), fixture.work_stopped()), (seconds, Some(false)));
+            assert_eq!(sent_notes(), notes);
+        }
+        sleep(SETTLE).await;
+        notes.push("shards=1");
+        assert_eq!(sent_notes(), notes);
+    }
+    shard.finish();
+    within(fixture.client.close()).await.unwrap();
+    assert_eq!(within(shards.next()).await.unwrap_err(), Error::Closed);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_worker_does_not_join_if_any_worker_or_shard_has_another_count() {
+    let shard = |slots| pb::Lease {
+        resource: "orders".into(),
+        kind: pb::LeaseKind::Slot.into(),
+        slots,
+        slot: Some(0),
+        ..member(9, 2)
+    };
+    for listed in [vec![member(8, 2), member(9, 3)], vec![shard(1)], vec![shard(2), shard(3)]] {
+        let fixture = Fixture::new(listed);
+        fixture.cluster.inject_fault(1, |faults| faults.down = true);
+        let shards = fixture.worker(2).start().unwrap();
+        assert!(timeout(SETTLE, shards.next()).await.is_err(), "it waits during an outage");
+        fixture.cluster.inject_fault(1, |faults| faults.down = false);
+        let error = within(shards.next()).await.unwrap_err();
+        assert_eq!(error.metadata()["field"], "count");
+        assert_eq!(within(shards.leave()).await, Err(error));
+        assert!(fixture.cluster.acquires().is_empty());
+    }
+}
