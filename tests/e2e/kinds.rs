@@ -306,11 +306,23 @@ async fn a_command_receives_its_slot_number_and_can_write_only_to_its_own_resour
             leasehold data put $LEASEHOLD_FENCED_AS key value
             leasehold data put pool key value || echo $?
             leasehold data put other key value || echo $?
+            for verb in "put pool key value" "fence pool" "get pool key"; do
+                leasehold data $verb --token $LEASEHOLD_TOKEN || echo $?
+            done
             leasehold set-note pool busy
             leasehold lock inner -- printenv LEASEHOLD_SLOT || echo none'
         leasehold lock file --shared -- leasehold data put file key value || echo $?
+        for verb in "get file key --default=" "list file"; do
+            leasehold lock file --shared -- sh -ec '
+                leasehold data $0 --token $LEASEHOLD_TOKEN
+                leasehold data fence file --token $LEASEHOLD_TOKEN || echo $?
+                leasehold data fence file --token $((LEASEHOLD_TOKEN - 1)) || echo $?' "$verb"
+        done
         leasehold data get 'pool#1' key"#;
-    assert_eq!(shell(&cluster, script).await, "1 pool#1\n2\n2\nnone\n2\nvalue");
+    assert_eq!(
+        shell(&cluster, script).await,
+        "1 pool#1\n2\n2\n2\n2\n2\nnone\n2\n2\n73\n2\n73\nvalue"
+    );
 }
 
 #[tokio::test]

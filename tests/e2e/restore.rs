@@ -83,8 +83,9 @@ async fn a_restore_keeps_settings_tokens_and_floors_even_if_tokens_are_ahead_of_
     run(&cluster, 2, &format!("cluster restore node-2 {nodes} --grace-period 3h"));
     cluster.start_node(NODE);
     // The old data directory needs a longer grace period, because it contains the lease that was
-    // granted after the backup.
-    for (backup, too_short, above) in [("cluster.backup", "69m", 0), ("disk", "119m", 3_u64 << 51)]
+    // granted after the backup. `--above` can only raise the first token.
+    for (backup, too_short, above) in
+        [("cluster.backup", "69m", 0), ("disk", "119m", 1), ("disk", "119m", 3_u64 << 51)]
     {
         cluster.start_wiped(NODE);
         let restore = format!("cluster restore {backup} {nodes} --above {above} --grace-period");
@@ -129,6 +130,13 @@ async fn a_restore_keeps_settings_tokens_and_floors_even_if_tokens_are_ahead_of_
     }
     cluster.kill_store();
     let config = fs::read_to_string(&cluster.store().config).unwrap();
-    fs::write(&cluster.store().config, config + "cluster_id = 'another'").unwrap();
+    fs::write(&cluster.store().config, config.clone() + "cluster_id = 'another'").unwrap();
     run(&cluster, 78, "store --config store.toml");
+    // With `--floor` alone, the cluster id comes from the config.
+    cluster.store().wipe().unwrap();
+    run(&cluster, 0, &format!("data restore store.backup --config store.toml --floor {last}"));
+    fs::write(&cluster.store().config, config).unwrap();
+    cluster.start_store();
+    cluster.wait_for_store().await;
+    assert_store(&cluster, last, "another").await;
 }

@@ -84,7 +84,8 @@ async fn ensure_cluster(
 async fn init(system: &mut System<'_>, grace_period_ms: Option<u64>, meanwhile: &[Event]) {
     let (states, store) = (system.states, system.model.store.clone());
     let mut line = format!("cluster init --single {}", system.processes.nodes[0].address);
-    line.extend(grace_period_ms.map(|it| format!(" --grace-period {it}ms")));
+    // A small `--above` must not lower the first token.
+    line.extend(grace_period_ms.map(|it| format!(" --grace-period {it}ms --above 1")));
     let requested = grace_period_ms.unwrap_or(0);
     let (may_bind, state) = match &system.model.cluster {
         None if grace_period_ms.is_none() && store.has_seen_a_token() => {
