@@ -11,6 +11,8 @@
 mod calendar;
 mod file;
 mod query;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

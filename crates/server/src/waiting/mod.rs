@@ -327,6 +327,19 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_claim_is_not_renewed_after_its_call_has_ended() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let node = node(directory.path()).await;
+        let (_room, mut task) = WaitingRoom::new(node.clone(), Duration::from_secs(60));
+        let claim = ClaimAnswer { valid_for_ms: 0, ..claim(&node, 1).await };
+        let verdict = oneshot::channel().0;
+        task.on_arrival(Arrival { caller: Caller::NODE, claim, verdict });
+        task.renew_due_claims();
+        assert!(task.under_way.is_empty() && task.schedule.next_due().is_none());
+        node.shutdown().await;
+    }
+
+    #[tokio::test]
     async fn a_claim_that_cannot_be_renewed_is_reported_as_unreachable() {
         let directory = tempfile::tempdir().expect("a directory");
         let node = node(directory.path()).await;

@@ -8,7 +8,6 @@ use crate::session::Session;
 use leasehold_access::{Grant, GrantKeys};
 use leasehold_api::claim_number;
 use leasehold_api::pb::admin::v1::admin_service_client::AdminServiceClient;
-use leasehold_api::pb::admin::v1::diagnostics_service_client::DiagnosticsServiceClient;
 use leasehold_api::pb::admin::v1::{self as admin, ClaimRecord, ClaimState, ForceReleaseRequest};
 use leasehold_api::pb::lease::v1 as pb;
 use pb::session_request::Command;
@@ -70,10 +69,7 @@ async fn send(client: &Lease, session: &mut Option<Session>, command: Command) -
 
 /// The history of a prefix, without the rivals' claims and without wall-clock times of claims.
 async fn history(cluster: &Cluster, prefix: &str) -> admin::HistoryResponse {
-    let mut client = DiagnosticsServiceClient::new(cluster.channel(0));
-    let request =
-        admin::HistoryRequest { prefix: prefix.into(), limit: 1_000, ..Default::default() };
-    let mut history = with_retries(async || client.history(request.clone()).await).await;
+    let mut history = cluster.history(prefix, false).await;
     history.claims.retain(|claim| claim.holder == "ann");
     for claim in &mut history.claims {
         (claim.since_ms, claim.renewed_ms, claim.end_ms) = (0, 0, 0);
@@ -275,6 +271,24 @@ async fn follow(cluster: &Cluster, cluster_id: &str, case: Case) {
     assert_eq!(seen, events);
 }
 
+/// Reads a resource with more leases, and then more lock-delays, than a small response has.
+async fn check_crowded_resource(cluster: &Cluster) {
+    let (mut client, mut leases) = (cluster.lease(0), Vec::new());
+    let (kind, lock_delay) = (LeaseKind::Slot.into(), Some(wire(LONG_TTL)));
+    for _ in 0..10 {
+        let slot = pb::AcquireRequest { kind, slots: 12, lock_delay, ..acquire_long("pool") };
+        leases.push(granted(&mut client, slot).await);
+    }
+    granted(&mut client, acquire_long("pool/other")).await;
+    let (state, history) = (get(&mut client, "pool").await, cluster.history("pool", true).await);
+    assert_eq!((state.other_leases.len(), history.claims.len()), (9, 10));
+    assert!(state.slot_map.is_some() && history.resources[0].slot_map == state.slot_map);
+    for lease in &leases {
+        release(&mut client, lease).await;
+    }
+    assert_eq!(get(&mut client, "pool").await.lock_delays.len(), 10);
+}
+
 #[tokio::test]
 async fn every_response_and_event_includes_the_lease_options() {
     let mut cluster = Cluster::start_with_grant_key(GRANT_KEY).await;
@@ -293,6 +307,7 @@ async fn every_response_and_event_includes_the_lease_options() {
     // The token of a shared lease does not identify a single reader.
     cases.retain(|case| (case.kind, case.end) != (LeaseKind::Shared, End::Release));
     futures_util::future::join_all(cases.into_iter().map(|case| follow(&cluster, &id, case))).await;
+    check_crowded_resource(&cluster).await;
 
     let before = history(&cluster, "").await;
     cluster.stop(0).await.expect("a clean shutdown");

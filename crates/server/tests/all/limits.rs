@@ -1,10 +1,12 @@
 //! Tests of the limits, when a lease holder shares its address with clients that hold no lease.
 
 use futures_util::future::join_all;
+use leasehold_access::{Principal, rpcs};
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::renew_result::Result as Renewed;
 use leasehold_api::pb::lease::v1::session_request::Command;
 use leasehold_api::pb::lease::v1::session_response::Message;
+use leasehold_host::{DaemonKind, Monitor, Protection};
 use leasehold_server::NodeLimits;
 
 use crate::common::*;
@@ -118,6 +120,22 @@ async fn unread_watches_do_not_block_other_watches() {
         granted(&mut client, pb::AcquireRequest { note: "n".repeat(1_024), ..claim }).await;
         while within(read.message()).await.unwrap().unwrap().events.is_empty() {}
     }
+    // A watch that catches up needs several messages.
+    let from_start = pb::WatchRequest { after_revision: Some(0), ..Default::default() };
+    let mut late = open_watch(&mut client, from_start).await.unwrap();
+    let mut names = Vec::<String>::new();
+    within(async {
+        while names.last().is_none_or(|name| name != "299") {
+            let events = late.message().await.unwrap().unwrap().events;
+            names.extend(events.into_iter().map(|event| event.resource));
+        }
+    })
+    .await;
+    assert_eq!(names, Vec::from_iter((0..300).map(|number| number.to_string())));
+    for (prefix, listed) in [("", (100, true)), ("29", (11, false))] {
+        let history = cluster.history(prefix, false).await;
+        assert_eq!((history.resources.len(), history.more_resources), listed);
+    }
 }
 
 #[tokio::test]
@@ -143,4 +161,23 @@ async fn reflection_is_subject_to_request_size_and_memory_limits() {
         assert!(open.len() < 1_000, "the streams take more than the memory of the port");
     }
     assert!(open.len() > 100, "{}", open.len());
+}
+
+#[tokio::test]
+async fn only_an_operator_sees_which_other_client_has_reached_a_limit() {
+    let clock = std::sync::Arc::new(leasehold_clock::MachineClock);
+    let monitor = Monitor::new(DaemonKind::Node, Default::default(), clock);
+    let full: leasehold_api::Problem = NodeLimits::default().watches_max().exceeded().into();
+    let ann = Principal::new("cn:ann").unwrap();
+    for client in [&ann, &Principal::ANONYMOUS, &ann] {
+        monitor.count(&rpcs::WATCH, (client, None), Some(&full));
+    }
+    for (may, other) in [("'hold', 'inspect'", ""), ("'force'", "cn:ann"), ("'admin'", "cn:ann")] {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, rules(may)).unwrap();
+        let protection = Protection::load(Some(file.path()), None, false).unwrap();
+        let report = monitor.diagnose(&protection.context(&tonic::Request::new(()))).await;
+        let shown = report.limit_refusals.iter().map(|it| (&*it.client, it.count));
+        assert_eq!(Vec::from_iter(shown), [("anonymous", 1), (other, 2)], "{may}");
+    }
 }

@@ -5,6 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::common::*;
+use leasehold_api::pb::admin::v1::ConfigureRequest;
+use leasehold_api::pb::admin::v1::admin_service_client::AdminServiceClient;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::session_request::Command;
 use leasehold_api::pb::lease::v1::session_response::Message;
@@ -115,6 +117,12 @@ async fn the_welcome_message_includes_the_leader_and_the_request_id_retention() 
     let members = status.members;
     assert_eq!(welcome.leader_address, members[0].client_address);
     assert_eq!(std(welcome.request_memory), Duration::from_secs(7));
+    assert_eq!(welcome.member_addresses, [welcome.leader_address]);
+
+    let set = ConfigureRequest { setting: "ended_memory".into(), value: "9s".into() };
+    AdminServiceClient::new(cluster.channel(0)).configure(set).await.expect("changed");
+    let (_session, welcome) = Session::open(&mut cluster.lease(0)).await;
+    assert_eq!(std(welcome.request_memory), Duration::from_secs(9));
 }
 
 #[tokio::test]
@@ -203,8 +211,10 @@ async fn renewing_a_claim_subscribes_the_session_to_it() {
     assert_eq!((event.kind(), event.token), (pb::EventKind::Released, held.token));
     // Three renewals subscribe the session only once, so the next event is about another resource.
     let other = lease_of(session.ask(Command::Acquire(Box::new(acquire_long("s")))).await);
+    let by_token = pb::RenewRequest { tokens: vec![other.token], request_ids: vec![] };
+    session.ask(Command::Renew(by_token)).await;
     release(&mut client, &other).await;
-    assert_eq!(session.next_pushed_event().await.resource, "s");
+    assert_eq!(session.next_pushed_event().await.request_id, other.request_id);
 }
 
 #[tokio::test]

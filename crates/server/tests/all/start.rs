@@ -7,7 +7,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-use crate::common::{any_port, init};
+use crate::common::{Lease, any_port, init, open_watch, reason, with_retries};
+use leasehold_api::pb::admin::v1::admin_service_client::AdminServiceClient;
+use leasehold_api::pb::admin::v1::{InitRequest, NodeInfoRequest};
+use leasehold_api::pb::lease::v1 as pb;
+use leasehold_api::pb::lease::v1::cluster_service_client::ClusterServiceClient;
 use leasehold_clock::{Clock, MachineClock, Reading};
 use leasehold_disk::MachineDisk;
 use leasehold_raft::NodeFailure;
@@ -135,4 +139,27 @@ async fn a_failed_core_task_stops_the_node_and_is_identified_in_the_error() {
     }
     // openraft's task applies the entries, and the proposer timestamps them.
     assert!(died.contains("consensus") && died.contains("proposer"), "{died:?}");
+}
+
+#[tokio::test]
+async fn a_new_member_reports_an_open_port_hides_its_disk_key_and_refuses_older_revisions() {
+    let directory = tempfile::tempdir().unwrap();
+    let (mut config, (client, peer)) = node(directory.path()).await;
+    config.peer_listen.set_ip([10, 0, 0, 7].into());
+    let address = format!("http://{}", config.client_listen);
+    let channel = Endpoint::from_shared(address).unwrap().connect_lazy();
+    tokio::spawn(serve_on(config, Listeners::tcp(client, peer), pending()));
+    let admin = || AdminServiceClient::new(channel.clone());
+    let info = async || with_retries(async || admin().node_info(NodeInfoRequest {}).await).await;
+    let (before, mut client) = (info().await.node.unwrap(), Lease::new(channel.clone()));
+    let status = ClusterServiceClient::new(channel.clone()).status(pb::StatusRequest {}).await;
+    assert!(status.unwrap().into_inner().accepts_plain_text);
+    assert_eq!(reason(&client.session(tokio_stream::empty()).await.unwrap_err()), "NO_LEADER");
+
+    // The first token, and so the first revision, comes from the clock.
+    let request = InitRequest { members: vec![before.clone()], ..Default::default() };
+    with_retries(async || admin().init(request.clone()).await).await;
+    let old = pb::WatchRequest { after_revision: Some(1), ..Default::default() };
+    assert_eq!(reason(&open_watch(&mut client, old).await.unwrap_err()), "REVISION_NOT_RETAINED");
+    assert_ne!(info().await.node.unwrap().disk_id[8..], before.disk_id[8..]);
 }

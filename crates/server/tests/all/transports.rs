@@ -1,5 +1,6 @@
 //! A request gets the same response over every transport.
 
+use leasehold_api::pb::admin::v1::ClaimState;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::claim::Standing;
 use leasehold_api::pb::lease::v1::session_request::Command;
@@ -149,6 +150,17 @@ async fn revoking_a_permission_cancels_waiting_claims_but_keeps_leases() {
         wait_for_queue_length(&client, resource, WAITING).await;
         sessions.push((session, pb::RenewRequest { tokens: Vec::new(), request_ids }));
     }
+    assert_eq!(get(&mut client, "shut/renewed").await.queue.len(), 100);
+    let history = cluster.history("shut/renewed", true).await;
+    let waiting = history.claims.iter().filter(|it| it.state() == ClaimState::Waiting).count();
+    let summary = &history.resources[0];
+    assert_eq!((waiting, summary.holders, summary.queue_length), (100, 1, WAITING));
+    // These claims keep their permission.
+    granted(&mut client, acquire_long("open/kept")).await;
+    sessions[0].0.send(Command::Acquire(Box::new(acquire_waiting("open/kept")))).await;
+    let mut caller = client.clone();
+    tokio::spawn(async move { caller.acquire(acquire_waiting("open/kept")).await });
+    wait_for_queue_length(&client, "open/kept", 2).await;
     let (closed, renewal) = sessions.pop().unwrap();
     // Renew the claims on another connection, so that closing their session does not withdraw them.
     client.renew(renewal.clone()).await.unwrap();
@@ -158,6 +170,7 @@ async fn revoking_a_permission_cancels_waiting_claims_but_keeps_leases() {
 
     std::fs::write(cluster.access_file(), ACCESS).unwrap();
     wait_for_queue_length(&client, "shut/followed", 0).await;
+    assert_eq!(get(&mut client, "open/kept").await.queue_length, 2);
     assert_eq!(get(&mut client, "shut/renewed").await.queue_length, WAITING);
     client.renew(renewal).await.unwrap();
     wait_for_queue_length(&client, "shut/renewed", 0).await;

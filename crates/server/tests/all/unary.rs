@@ -6,7 +6,6 @@ use crate::common::*;
 use leasehold_api::Problem;
 use leasehold_api::pb::admin::v1 as admin;
 use leasehold_api::pb::admin::v1::admin_service_client::AdminServiceClient;
-use leasehold_api::pb::admin::v1::diagnostics_service_client::DiagnosticsServiceClient;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_types::{Refusal, WatchRefusal};
 
@@ -27,14 +26,14 @@ async fn a_free_resource_is_granted_renewed_read_and_released() {
     let renewed = within(client.renew(items)).await.expect("answered").into_inner();
     let held = |at: usize| match &renewed.results[at].result {
         Some(pb::renew_result::Result::Claim(claim)) => match &claim.standing {
-            Some(pb::claim::Standing::Lease(held)) => Some(held.token),
+            Some(pb::claim::Standing::Lease(held)) => Some((held.token, held.request_id.len())),
             _ => None,
         },
         _ => None,
     };
     assert_eq!(
         (held(0), held(1), held(2), held(3)),
-        (Some(lease.token), None, Some(lease.token), None)
+        (Some((lease.token, 0)), None, Some((lease.token, 16)), None)
     );
 
     let state = get(&mut client, "jobs/nightly").await;
@@ -134,25 +133,24 @@ async fn refusals_and_forced_releases_are_redacted_by_the_permissions_for_their_
         }
         let (resource, reason) = (name.into(), "stuck".into());
         let force = admin::ForceReleaseRequest { resource, token, reason, work_stopped: true };
-        operator.force_release(force).await.expect("released");
+        let forged = admin::ForceReleaseRequest { reason: "a\nb".into(), ..force.clone() };
+        refused_field("reason", operator.force_release(forged).await.map(drop));
+        operator.force_release(force.clone()).await.expect("released");
+        operator.force_release(force).await.expect_err("it has ended");
     }
 
     let digest = async || cluster.status(0).await.map(|status| status.access_digest);
     let old = digest().await.expect("a status");
     std::fs::write(cluster.access_file(), rules(&["open/a", "open/c/", "secret/"])).unwrap();
     eventually("the new rules hold", async || digest().await.filter(|new| *new != old)).await;
-    let request = admin::HistoryRequest { prefix: "open/".into(), ..Default::default() };
-    let history = DiagnosticsServiceClient::new(cluster.channel(0)).history(request).await;
-    let forced = history.expect("allowed").into_inner().forced_releases;
+    let forced = cluster.history("open/", false).await.forced_releases;
     let forced: Vec<_> = forced.iter().map(|it| (&*it.resource, &*it.principal)).collect();
     assert_eq!(forced, [("open/a", "anonymous"), ("open/b", "")]);
 
     for name in ["open/a", "open/b", "open/c/d"] {
         granted(&mut client, acquire_long(name)).await;
     }
-    let request = admin::HistoryRequest { prefix: "open/".into(), limit: 1, ..Default::default() };
-    let history = DiagnosticsServiceClient::new(cluster.channel(0)).history(request).await;
-    let resources = history.expect("allowed").into_inner().resources;
+    let resources = cluster.history("open/", false).await.resources;
     assert_eq!(Vec::from_iter(resources.iter().map(|it| it.may_force)), [true, false, true]);
     // A listing by principal needs both permissions for its whole prefix.
     for prefix in ["", "open/", "open/a", "open/b", "open/c/", "secret/"] {
@@ -238,6 +236,10 @@ async fn a_call_can_wait_longer_than_its_ttl_and_is_granted_with_a_safe_validity
         tokio::time::sleep(Duration::from_millis(20)).await;
         assert_eq!(get(&mut holder, "r").await.queue_length, 1);
     }
+    let state = get(&mut holder, "r").await;
+    assert!(
+        (Duration::from_millis(1)..=std(state.held_for)).contains(&std(state.queue[0].waited_for))
+    );
     release(&mut holder, &held).await;
     let lease = within(waiting).await.expect("no panic").expect("granted").into_inner().lease;
     let answered = sent.elapsed();

@@ -11,6 +11,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 use leasehold_api::Problem;
 use leasehold_api::pb::admin::v1 as admin;
 use leasehold_api::pb::admin::v1::admin_service_client::AdminServiceClient;
+use leasehold_api::pb::admin::v1::diagnostics_service_client::DiagnosticsServiceClient;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::cluster_service_client::ClusterServiceClient;
 use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
@@ -213,6 +214,17 @@ impl Cluster {
     pub(crate) async fn status(&self, at: usize) -> Option<pb::StatusResponse> {
         let status = ClusterServiceClient::new(self.channel(at)).status(pb::StatusRequest {}).await;
         status.ok().map(tonic::Response::into_inner)
+    }
+
+    pub(crate) async fn history(&self, prefix: &str, exact: bool) -> admin::HistoryResponse {
+        let mut client = DiagnosticsServiceClient::new(self.channel(0));
+        let request = admin::HistoryRequest {
+            prefix: prefix.into(),
+            exact,
+            limit: 1_000,
+            ..Default::default()
+        };
+        with_retries(async || client.history(request.clone()).await).await
     }
 
     fn running(&self) -> impl Iterator<Item = usize> {
