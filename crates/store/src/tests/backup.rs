@@ -32,6 +32,10 @@ async fn back_up(storage: Storage, file: &Path, meanwhile: Request) {
     let context = pipeline.protection.context(&tonic::Request::new(()));
     let parts = pipeline.call(&context, pb::BackupRequest {}).await;
     let parts = parts.expect("reads").expect("this engine makes backups");
+    let backup = || pipeline.call(&context, pb::BackupRequest {});
+    let second = backup().await.expect("one client gets half of `backups_max`");
+    assert_eq!(backup().await.err().map(|it| it.reason()), Some("QUEUE_FULL"));
+    drop(second);
     let Request::Write(meanwhile) = meanwhile else { unreachable!("a write") };
     store.write(meanwhile).await.expect("accepted");
     let parts: Vec<_> = parts.try_collect().await.expect("reads");
@@ -90,6 +94,9 @@ fn restore_respects_the_backup_tokens_floors_and_revision_and_the_cluster_id() {
         let first = apply(&mut store, write("r", least, 1, [put("k", "v")])).expect("accepted");
         assert!(first.revision > revision + (1 << 40), "{first:?}");
         assert_eq!(contents(&store).revision, first.revision, "the next backup must know it");
+        store.close().expect("closes");
+        fs::write(new.data_dir.join("store.redb"), "damaged").expect("writes");
+        assert!(matches!(refusal(least, &home), RestoreError::NotEmpty { .. }));
     }
 }
 

@@ -219,7 +219,7 @@ fn open_error_after_damage(spoil: impl Fn(&redb::WriteTransaction)) -> OpenError
     spoil(&txn);
     crate::engine::redb::storage::checkpoint(txn).expect("commits");
     store.close().expect("closes");
-    open(&backend, &options()).expect_err("is damaged")
+    open(&backend, &Config::default().redb_options()).expect_err("is damaged")
 }
 
 #[test]

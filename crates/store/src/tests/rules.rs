@@ -119,6 +119,9 @@ fn a_different_write_that_reuses_a_token_and_sequence_is_refused() {
         );
     }
     assert_eq!(apply(&mut store, write("r", 7, 1, [put("k", "v")])), written(7, 1, 1));
+    let second = |version| write("r", 7, 2, [put("j", ""), at_version(version, delete("k"))]);
+    apply(&mut store, second(1)).expect("accepted");
+    assert_eq!(apply(&mut store, second(2)).expect_err("differs").reason(), "SEQUENCE_REUSED");
 }
 
 #[test]

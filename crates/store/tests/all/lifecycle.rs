@@ -89,6 +89,7 @@ async fn an_unbound_store_serves_no_data_and_refuses_bind_requests_for_other_sto
     }
     admin.adopt(pb::AdoptRequest { database_id, ..adopt("home") }).await.expect("binds");
     store.client.get(get("r", "k")).await.expect("answers");
+    admin.adopt(adopt("restored")).await.expect("a bound store can move to a new cluster");
 }
 
 #[tokio::test]

@@ -1,6 +1,8 @@
 //! Tests of the unary calls of a store, over loopback.
 
 use crate::support::*;
+use leasehold_api::pb::admin::v1::HistoryRequest;
+use leasehold_api::pb::admin::v1::diagnostics_service_client::DiagnosticsServiceClient;
 use leasehold_api::pb::store::v1 as pb;
 use leasehold_store::Config;
 use tonic::{Code, Status};
@@ -198,4 +200,42 @@ async fn pagination_returns_all_pages() {
     }
     assert_eq!((found, pages), (keys, 3));
     store.stop().await.expect("stops");
+}
+
+#[tokio::test]
+async fn the_history_has_each_stale_request_and_shows_its_principal_only_to_an_operator() {
+    let dir = temporary();
+    let access = dir.path().join("access.toml");
+    let rules = "rule = [
+        { principals = ['anonymous'], may = ['admin', 'read', 'write'], resources = [''] },
+        { principals = ['anonymous'], may = ['inspect'], resources = ['r', 'rs'] },
+        { principals = ['anonymous'], may = ['force'], resources = ['r'] },
+    ]";
+    std::fs::write(&access, rules).unwrap();
+    let (access, floor) = (Some(access), leasehold_fence::Floor::new(5));
+    let mut store =
+        start(Config { access, floor, resources_per_client_max: 2, ..config(&dir) }).await;
+    let client = &mut store.client;
+    for name in ["r#0", "rs"] {
+        client.write(write(name, 7, 2, [])).await.unwrap();
+        for token in [7, 6, 4] {
+            client.write(write(name, token, 1, [])).await.unwrap_err();
+        }
+        let late = pb::WriteStreamRequest { attempt: 1, write: Some(write(name, 6, 1, [])) };
+        let answers = client.write_stream(tokio_stream::once(late)).await.unwrap();
+        answers.into_inner().message().await.unwrap();
+        client.get(pb::GetRequest { token: Some(6), ..get(name, "k") }).await.unwrap_err();
+        client.list(pb::ListRequest { token: Some(6), ..list(name) }).await.unwrap_err();
+    }
+    let third = client.write(write("t", 7, 1, [])).await.unwrap_err();
+    assert_eq!(failure(&third).metadata["name"], "resources_per_client_max");
+    let mut diagnostics = DiagnosticsServiceClient::connect(store.address.clone()).await.unwrap();
+    for (prefix, principal) in [("r".into(), "anonymous"), ("rs".into(), "")] {
+        // `to_ms` is ignored, because a write is refused only after its lease has ended.
+        let request = HistoryRequest { prefix, exact: true, from_ms: 1, to_ms: 2, limit: 9 };
+        let refusals = diagnostics.history(request).await.unwrap().into_inner().refusals;
+        let found = refusals.iter().map(|it| (it.token, it.mark, it.is_write, it.count));
+        assert_eq!(Vec::from_iter(found), [(6, 7, true, 2), (4, 5, true, 1), (6, 7, false, 2)]);
+        assert!(refusals.iter().all(|it| it.principal == principal), "{refusals:?}");
+    }
 }
