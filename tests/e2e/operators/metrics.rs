@@ -252,6 +252,12 @@ async fn the_lease_count_metric_is_correct_after_a_snapshot_install() {
     eventually("30 leases", has_all).await;
     let metrics = get_from(&cluster.nodes[follower], "/metrics").1;
     assert!(metrics.contains("grants_total{prefix=\"other\"} 0\n"), "{metrics}");
+    // A grant from the queue turns a waiter into a lease.
+    run(&cluster, "acquire next --ttl 1s").await;
+    run_ok(&cluster, "acquire next --ttl 1h --wait 1m").await;
+    let is_counted = |all: &_| [sum(all, "leases"), sum(all, "waiters")] == [93.0, 0.0];
+    let poll = async || Some(scrape_daemons(cluster.nodes.iter())).filter(is_counted);
+    eventually("31 leases on each node", poll).await;
 }
 
 #[tokio::test]

@@ -18,7 +18,7 @@ use tonic::transport::Endpoint;
 use tonic::{Response, Status};
 
 use super::{ALL_PERMISSIONS, SecurityFiles, connector, sha256};
-use crate::harness::TIMEOUT;
+use crate::harness::{Options, TIMEOUT};
 
 struct EchoPrincipal;
 
@@ -124,6 +124,7 @@ async fn each_port_accepts_and_identifies_exactly_the_clients_that_its_tls_confi
     ] {
         let security = section(&files, own, keys);
         let local = SocketAddr::from(([127, 0, 0, 1], 0));
+        assert_eq!(security.section(local).checked(local).unwrap(), security, "as printed");
         let is_open = [local, ([0, 0, 0, 0], 0).into()].map(|listen| security.is_open(listen));
         assert_eq!(is_open, [false, expected.starts_with('?')], "{own} with {keys}");
         let (address, incoming) =
@@ -154,4 +155,33 @@ async fn each_port_accepts_and_identifies_exactly_the_clients_that_its_tls_confi
         }
         assert_eq!(names.join(" "), expected, "{own} with {keys}");
     }
+}
+
+#[test]
+fn a_chain_expires_with_its_first_certificate_and_a_ca_bundle_with_its_last() {
+    let key = KeyPair::generate().unwrap();
+    let ends = [2041, 2040, 2043, 2042].map(|year| rcgen::date_time_ymd(year, 1, 1));
+    let all = ends.map(|end| {
+        let mut params = CertificateParams::default();
+        params.not_after = end;
+        params.self_signed(&key).unwrap().der().clone()
+    });
+    let [chain, ca] = ["chain", "ca"].map(|file| Some((file.into(), all.to_vec())));
+    let dates = leasehold_host::certificate_dates(&leasehold_net::CertificatesInUse { chain, ca });
+    let found = Vec::from_iter(dates.iter().map(|it| it.end_ms as i64 / 1_000));
+    assert_eq!(found, [ends[1], ends[2]].map(|end| end.unix_timestamp()));
+}
+
+#[test]
+fn a_printed_config_keeps_its_security_settings() {
+    let files = SecurityFiles::new();
+    let Options { node_keys, node_config, store_config, .. } = files.options();
+    let both = "data_dir = 'data'\nhttp = { listen = '[::1]:3', tls = true }\n";
+    let own = "cluster_name = 'c'\nclient_listen = '[::1]:1'\npeer_listen = '[::1]:2'\n";
+    let node =
+        leasehold_server::Config::parse(&format!("{both}{own}{node_keys}{node_config}")).unwrap();
+    assert_eq!(leasehold_server::Config::parse(&node.to_toml()).unwrap(), node);
+    let store = leasehold_store::Config::parse(&format!("{both}{store_config}")).unwrap();
+    assert_eq!(leasehold_store::Config::parse(&store.to_toml()).unwrap(), store);
+    assert!(node.monitor.tls.is_some() && store.monitor.tls.is_some());
 }

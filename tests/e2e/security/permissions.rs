@@ -78,6 +78,7 @@ async fn a_permission_is_checked_for_each_claim_and_not_for_renewals() {
     };
     assert_eq!(ended, pb::EventKind::Released, "although this client never renews");
     assert_eq!(reason(&in_call.await.unwrap().unwrap_err()), "NOT_ALLOWED");
+    assert_eq!(ann.get("jobs/held").await.unwrap().queue_length, 0);
     held.check().unwrap();
     // A bad file changes nothing.
     files.write("access.toml", "[[rule]]\nprincipals = 1");

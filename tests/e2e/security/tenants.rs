@@ -170,13 +170,34 @@ async fn a_guessed_token_does_not_reveal_names_without_the_inspect_permission() 
 }
 
 #[tokio::test]
-async fn a_cluster_backup_is_recorded_in_the_audit_log() {
+async fn admin_operations_are_recorded_in_the_audit_log_with_their_outcomes() {
     let files = SecurityFiles::new();
     let cluster = stable_cluster_with(1, files.options()).await;
     let mut ann = AdminServiceClient::new(channel(&files.connector("ann"), cluster.address(0)));
     ann.backup(admin::BackupRequest::default()).await.unwrap();
     let is_it = |line: &str| line.contains("audit: takes a backup") && line.contains("cn:ann");
     wait_for("the audit line", || cluster.log(0).lines().any(is_it).then_some(()));
+    // These are more lines than the log's rate limit passes.
+    for value in 0..8 {
+        let set =
+            admin::ConfigureRequest { setting: "claims_max".into(), value: value.to_string() };
+        assert_eq!(ann.configure(set).await.is_ok(), value > 0);
+    }
+    let transfer = admin::TransferLeaderRequest { to_node_id: 7 };
+    assert_eq!(reason(&ann.transfer_leader(transfer).await.unwrap_err()), "BAD_FIELD");
+    assert!(files.cli(&cluster, "ann", &["data", "prune", "jobs/"]).await.status.success());
+    for (what, is_done, count) in [
+        ("audit: initialises the cluster", true, 1),
+        ("audit: changes a setting", true, 7),
+        ("audit: changes a setting", false, 1),
+        ("audit: transfers the leadership", false, 1),
+        ("audit: adopts a cluster", true, 1),
+        ("audit: prunes marks", true, 1),
+    ] {
+        let is_it = |line: &&str| line.contains(what) && line.contains("done") == is_done;
+        let logs = || cluster.log(0) + &cluster.store().log();
+        wait_for(what, || logs().lines().filter(is_it).nth(count - 1).map(drop));
+    }
 }
 
 #[tokio::test]
