@@ -4,7 +4,9 @@ use std::io::{BufRead, BufReader};
 use std::process::{Output, Stdio};
 
 use crate::harness::timing::{stable_cluster, wait_for_exit_code};
-use crate::harness::{Cluster, Options, binary, broken_outputs, lines, text, wait_for, wire};
+use crate::harness::{
+    Cluster, Options, binary, broken_outputs, closed_pipe, lines, text, wait_for, wire,
+};
 
 fn code(output: &Output) -> i32 {
     output.status.code().unwrap_or_else(|| panic!("ended by a signal: {output:?}"))
@@ -13,6 +15,11 @@ fn code(output: &Output) -> i32 {
 fn json(output: &Output) -> serde_json::Value {
     let text = text(output);
     serde_json::from_str(&text).unwrap_or_else(|error| panic!("{error}: {text}"))
+}
+
+/// The values of the fields `names`, separated by spaces.
+fn fields(object: &serde_json::Value, names: &str) -> String {
+    Vec::from_iter(names.split(' ').map(|name| object[name].to_string())).join(" ").replace('"', "")
 }
 
 #[tokio::test]
@@ -56,6 +63,23 @@ async fn lease_subcommands_have_the_documented_output_and_exit_codes() {
     wait_for_exit_code(&cluster, &["--output", "json", "status"], 0).await;
     let completions = run(&["completions", "bash"]).await;
     assert!(code(&completions) == 0 && text(&completions).contains("leasehold"));
+
+    let object = async |line: &str| {
+        json(&run(&Vec::from_iter(line.split(' ').chain(["--output=json"]))).await)
+    };
+    let oldest = object("acquire pool --slots 3 --ttl 2h").await;
+    let slot = object("acquire pool --slots 3 --ttl 1h --lock-delay 1h").await;
+    assert_eq!(fields(&slot, "resource kind slot fenced_as ttl_ms"), "pool slot 1 pool#1 3600000");
+    assert!(slot["valid_for_ms"].as_u64().unwrap() < 3_600_000, "{slot}");
+    let lease = format!("pool --token {}", slot["token"]);
+    let renewed = object(&format!("renew {lease}")).await;
+    assert_eq!(fields(&renewed, "token ttl_ms"), fields(&slot, "token ttl_ms"));
+    object(&format!("release {lease}")).await;
+    let (pool, closed) = (object("get pool").await, object("get pool#1").await);
+    assert_eq!(pool["token"], oldest["token"]);
+    assert_eq!(fields(&pool, "held holders in_lock_delay queue_length"), "true 1 1 0");
+    assert_eq!(fields(&closed, "held holders token"), "false 0 null");
+    assert!(text(&run(&["list", "pool#1"]).await).contains("in lock-delay"));
 }
 
 #[tokio::test]
@@ -100,11 +124,30 @@ async fn the_data_commands_are_fenced() {
         ("list r --token 7", 0),
         ("append r k e --token 6", 73),
         ("append r k f --token 7", 0),
+        ("append r log x --token 7 --sequence 1", 0),
+        ("append r log x --token 7 --sequence 1", 0),
+        ("get r k --token 6 --default none", 73),
+        ("list r --token 6", 73),
     ] {
         assert_eq!(code(&data(line).await), expected, "{line}");
     }
     assert_eq!(text(&data("get r k --default none").await), "af");
     assert_eq!(text(&data("get r absent --default none").await), "none");
+    assert_eq!(text(&data("list r l").await), "log");
+    assert_eq!(text(&data("list r").await), "k\nlog");
+    let entry = json(&data("get r log --output json").await);
+    assert_eq!(fields(&entry, "value token"), "x 7");
+    let swap = |version| format!("put r log y --token 8 --output json --if-version {version}");
+    let written = json(&data(&swap(&entry["version"])).await);
+    assert_eq!(code(&data(&swap(&entry["version"])).await), 1);
+    assert_eq!(code(&data(&swap(&written["revision"])).await), 0);
+    let script = r"for verb in put append; do
+        printf '\377\n' | leasehold data $verb r bytes - --token 8 --timeout 1m; done";
+    assert!(cluster.program("sh").args(["-ec", script]).status().unwrap().success());
+    assert_eq!(data("get r bytes").await.stdout, b"\xff\n\xff\n");
+    assert_eq!(fields(&json(&data("get r bytes --output json").await), "value"), "[255,10,255,10]");
+    let mut unread = cluster.command(&["data", "get", "r", "k", "--timeout=1m"]);
+    assert_eq!(code(&unread.stdout(closed_pipe()).output().unwrap()), 1);
 }
 
 #[tokio::test]
@@ -141,6 +184,21 @@ async fn watch_prints_events_as_they_come() {
     assert!(event["time"].as_str().unwrap().ends_with('Z'), "{event}");
     watch.kill().unwrap();
     watch.wait().unwrap();
+
+    let job = "lock pool --slots 2 --holder ann leasehold lock other printenv LEASEHOLD_TOKEN";
+    let token =
+        text(&cluster.cli(&Vec::from_iter(job.split(' '))).await).parse::<u64>().unwrap() - 1;
+    let mut revision = event["revision"].to_string();
+    // Each watch resumes after the revision that the previous one has printed.
+    for kind in ["granted", "released"] {
+        let mut watch = cluster.command(&["watch", "pool", "--after", &revision]);
+        let mut watch = watch.stdout(Stdio::piped()).spawn().unwrap();
+        let line = lines(&mut watch).next().unwrap();
+        watch.kill().unwrap();
+        watch.wait().unwrap();
+        assert!(line.ends_with(&format!("\t{kind}\tpool\t{token}\tann\tslot 0 of 2\t-")), "{line}");
+        revision = line.split('\t').nth(1).unwrap().to_owned();
+    }
 }
 
 #[tokio::test]
@@ -277,6 +335,30 @@ async fn a_token_renews_and_releases_only_its_own_resource() {
     assert_eq!(with_token(&["renew", "mine"]), 0);
     assert_eq!(with_token(&["release", "mine"]), 0);
     assert_eq!(with_token(&["renew", "mine"]), 76, "it was released");
+
+    // Inside `lock`, an explicit lease takes precedence over the one in the environment.
+    let id = fields(
+        &json(&cluster.cli(&["--output=json", "acquire", "file", "--shared", "--ttl=1h"]).await),
+        "request_id",
+    );
+    let script = format!(
+        "leasehold set-note other text; echo $?
+        leasehold set-note other text --request-id {id}; echo $?
+        leasehold renew other --request-id {id}; echo $?
+        leasehold set-note file first --request-id {id}
+        leasehold set-note file second
+        leasehold get file | cut -f7
+        leasehold release file --request-id {id}
+        leasehold release file --request-id {id}
+        leasehold set-note file text --request-id {id}; echo $?
+        export LEASEHOLD_RESOURCE=other LEASEHOLD_TOKEN={other}
+        leasehold data fence other; echo $?
+        leasehold data fence file; echo $?
+        leasehold set-note other text; echo $?"
+    );
+    let output = cluster.cli(&["lock", "file", "--shared", "sh", "-c", &script]).await;
+    let expected = "2 2 2 first second released was not held 76 0 2 2";
+    assert_eq!(text(&output).replace('\n', " "), expected, "{output:?}");
 }
 
 #[tokio::test]
@@ -284,6 +366,7 @@ async fn a_lease_whose_token_cannot_be_printed_is_released() {
     let cluster = Cluster::start(1).await;
     for stdout in broken_outputs() {
         let mut acquire = cluster.command(&["--timeout", "6s", "acquire", "r", "--ttl", "1h"]);
+        acquire.arg("--lock-delay=1h");
         let acquired = acquire.stdout(stdout).output().unwrap();
         assert_eq!(code(&acquired), 1, "{acquired:?}");
         assert_eq!(code(&cluster.cli(&["lock", "r", "true"]).await), 0, "nobody holds it");
@@ -298,6 +381,7 @@ async fn dev_runs_a_command_against_a_cluster_and_exits_with_its_status() {
             .env("LEASEHOLD", binary())
             // The settings of another server must not leak into the development cluster.
             .env("LEASEHOLD__DATA_DIR", "/dev/null")
+            .envs([("LEASEHOLD_CA", "/dev/null"), ("LEASEHOLD_BEARER_FILE", "/dev/null")])
             .output()
             .unwrap()
     };

@@ -7,6 +7,8 @@ use std::path::Path;
 use std::process::Command;
 
 use rustix::process::{Pid, Signal, kill_process};
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject;
 
 use crate::harness::{Cluster, binary, wait_for};
 
@@ -48,6 +50,12 @@ fn certs_adds_complete_key_pairs_and_never_overwrites_a_file() {
     certs("--host 10.0.0.1:7100", 2, "");
     certs(hosts, 0, "ca client peer-ca peer server");
     certs(hosts, 0, "");
+    // The last byte of an extended key usage is 1 for servers, and 2 for clients.
+    for (file, expected) in [("server.pem", 1), ("client.pem", 2)] {
+        let der = CertificateDer::from_pem_file(directory.join(file)).unwrap();
+        let usages = der.windows(8).filter_map(|it| it.strip_prefix(&[43, 6, 1, 5, 5, 7, 3]));
+        assert_eq!(Vec::from_iter(usages), [[expected]], "{file}");
+    }
     certs("--client ann --client ann --client client", 0, "ann");
     certs("--client bob --host 10.0.0.2", 2, "");
     // The last file cannot be written.
@@ -71,18 +79,23 @@ async fn a_backup_overwrites_only_a_backup_of_the_same_kind_and_only_when_comple
         command.current_dir(directory);
         command
     };
-    fs::write(directory.join("config"), "mine").unwrap();
+    fs::write(directory.join("config"), "{}").unwrap();
     for subcommand in ["cluster", "data"] {
         for replaces in [false, true] {
             let output = backup(subcommand, subcommand).output().unwrap();
             let says_so = String::from_utf8_lossy(&output.stderr).contains("replaced");
             assert!(output.status.success() && says_so == replaces, "{output:?}");
+            assert_eq!(fs::metadata(directory.join(subcommand)).unwrap().mode() & 0o777, 0o600);
         }
     }
     let before = files(directory);
-    for (subcommand, file) in
-        [("cluster", "data"), ("data", "cluster"), ("data", "config"), ("cluster", "absent/")]
-    {
+    for (subcommand, file) in [
+        ("cluster", "data"),
+        ("data", "cluster"),
+        ("data", "config"),
+        ("cluster", "config"),
+        ("cluster", "absent/"),
+    ] {
         let output = backup(subcommand, file).output().unwrap();
         assert_eq!(output.status.code(), Some(2), "{output:?}");
     }

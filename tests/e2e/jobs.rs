@@ -105,6 +105,8 @@ async fn the_minimum_hold_time_is_skipped_only_if_the_job_fails_and_no_process_r
         (" --lock-delay 50m", "exit 0", Some(0), 50),
         (" --lock-delay 50m", "kill -KILL $$", Some(137), 50),
         (" --lock-delay 50m", "exit 1", Some(1), 0),
+        (" --slots 2", "test $LEASEHOLD_KIND = slot", Some(0), 30),
+        ("", "kill -KILL $PPID; exec sleep 600", Some(1), 30),
     ];
     for (number, (options, script, status, minutes)) in cases.into_iter().enumerate() {
         let resource = format!("jobs/{number}");
@@ -143,6 +145,9 @@ async fn a_job_that_exceeds_max_run_always_exits_124_and_is_not_recorded_as_done
     }
     let mut in_time = Job::start(&cluster, "once r --max-run 1h", "exit 3");
     assert_eq!(in_time.status(), Some(3));
+    let mut late = Job::start(&cluster, "lock r --max-run 100ms --lock-delay 1h", FOREVER);
+    assert_eq!(late.status(), Some(124));
+    assert!(lock_delay_minutes(&cluster, "r") > Some(0));
 }
 
 #[tokio::test]
@@ -184,6 +189,25 @@ async fn the_kill_after_option_delays_sigkill_unless_the_lease_is_lost() {
     lost.line("term", 1);
     force_release(&cluster, "c", &token);
     assert_eq!(lost.status(), Some(76));
+
+    let cleans_up =
+        format!("trap 'sleep 0.2; echo cleaned; exit' INT TERM USR2; echo job $$; {FOREVER}");
+    for (arguments, signal, is_suspended) in [
+        ("d --kill-after 0s", Signal::INT, false),
+        ("e --kill-after 0s", Signal::USR2, false),
+        ("f --kill-after 20m", Signal::KILL, false),
+        ("g", Signal::TERM, true),
+        ("h --term-cmd-only", Signal::TERM, true),
+    ] {
+        let mut job = Job::start(&cluster, &format!("lock {arguments} --ttl 1h"), &cleans_up);
+        let shell = job.pid("job", 1);
+        if is_suspended {
+            pause(shell);
+        }
+        job.signal(signal);
+        assert_eq!(job.status().is_none(), signal == Signal::KILL, "{arguments}");
+        job.line("cleaned", 1);
+    }
 }
 
 #[tokio::test]
@@ -194,9 +218,13 @@ async fn with_term_cmd_only_child_processes_get_sigkill_but_not_sigterm() {
         sh -c 'echo helper $$; until [ -e finish ]; do sleep 0.02; done; echo saved; {FOREVER}' &
         echo token $LEASEHOLD_TOKEN; {FOREVER}"
     );
-    for (resource, option) in [("forwarded", ""), ("timed-out", " --max-run 3s")] {
+    for (outer, resource, option) in [
+        ("", "forwarded", ""),
+        ("", "timed-out", " --max-run 3s"),
+        ("lock outer leasehold ", "nested", ""),
+    ] {
         let arguments =
-            format!("lock {resource} --ttl 1h --kill-after 20m --term-cmd-only{option}");
+            format!("{outer}lock {resource} --ttl 1h --kill-after 20m --term-cmd-only{option}");
         let mut job = Job::start(&cluster, &arguments, &script);
         let helper = job.pid("helper", 1);
         if option.is_empty() {
@@ -207,6 +235,9 @@ async fn with_term_cmd_only_child_processes_get_sigkill_but_not_sigterm() {
         assert_ne!(job.status(), Some(0));
         assert!(!is_running(helper.as_raw_nonzero().get().unsigned_abs()));
     }
+    // After the command has exited, its children do get TERM.
+    let arguments = "lock left --ttl 1h --kill-after 20m --term-cmd-only";
+    assert_eq!(Job::start(&cluster, arguments, "sleep 600 & exit 4").status(), Some(4));
 }
 
 #[tokio::test]
@@ -306,6 +337,8 @@ async fn the_job_of_a_nested_lock_is_killed_immediately_when_the_outer_lease_is_
 #[tokio::test]
 async fn a_nested_claim_is_refused_only_if_it_would_deadlock() {
     let cluster = Cluster::start(1).await;
+    let has_ended = "LEASEHOLD_ENCLOSING=$(leasehold lock s printenv LEASEHOLD_ENCLOSING)
+        leasehold acquire s --ttl 1h;";
     let writer_waits = "env -u LEASEHOLD_ENCLOSING leasehold lock r --wait 1h true &
         until leasehold get r | grep -q waits; do sleep 0.05; done;";
     let cases = [
@@ -319,6 +352,16 @@ async fn a_nested_claim_is_refused_only_if_it_would_deadlock() {
         ("lock r --shared", "", "lock r --shared --wait 1h true", 0),
         ("lock r --slots 2", "", "lock r --slots 2 --wait 1h true", 0),
         ("lock r", "", "lock r/part --wait 1h true", 0),
+        ("lock s:t", "", "lock s:t -E 9 true", 75),
+        // These conflict only with the lease of `acquire`.
+        ("lock r", has_ended, "lock s -E 9 true", 9),
+        ("lock s:t", "", "once s --wait 0s -E 9 true", 9),
+        (
+            "lock p --slots 2",
+            "leasehold acquire p --slots 2 --ttl 1h;",
+            "lock p --slots 2 -E 9 true",
+            9,
+        ),
     ];
     for (outer, before, inner, status) in cases {
         let mut job = Job::start(

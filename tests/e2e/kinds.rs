@@ -419,6 +419,11 @@ async fn an_observer_warns_when_the_nodes_are_unresponsive() {
     assert_eq!(leaders.next().unwrap(), "-\t-\t-");
     cluster.kill(0);
     wait_for("a warning", || read_to_string(&errors).unwrap().find("may be out of date"));
+    cluster.start_node(0);
+    let token =
+        shell(&cluster, "leasehold acquire api --holder ann --note a:1 --ttl 1h --timeout 1m")
+            .await;
+    assert_eq!(leaders.find(|it| !it.starts_with('-')), Some(format!("{token}\tann\ta:1")));
     observer.kill().unwrap();
     observer.wait().unwrap();
 }

@@ -78,6 +78,13 @@ async fn status_fails_for_an_unbound_store_and_for_a_cluster_whose_disk_was_roll
     assert!(run(&cluster, 69, &format!("{at} status")).await.contains("cluster restore"));
     assert_eq!(acquire(&cluster, &format!("job {at}")).await, token);
     assert!(run(&cluster, 73, &put("second")).await.contains("another write"));
+
+    // The dead store does not hide the marks of the other one. The short timeout can need a retry.
+    assert!((0..10).any(|_| {
+        cluster.start_wiped(node);
+        let output = cluster.command(&Vec::from_iter(init.split(' '))).output().unwrap();
+        String::from_utf8_lossy(&output.stderr).contains("has seen the token")
+    }));
 }
 
 #[tokio::test(flavor = "multi_thread")]

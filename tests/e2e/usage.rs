@@ -1,12 +1,13 @@
 //! Tests of the command line without a cluster: help, usage errors, configs and completions.
 
-use std::net::TcpListener;
+use std::io::{BufRead, BufReader, Write};
+use std::net::{TcpListener, TcpStream};
 use std::process::{Command, Output, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::harness::timing::write_script;
-use crate::harness::{binary, text, wait_for};
+use crate::harness::{binary, lines, text, wait_for};
 use crate::security::SecurityFiles;
 
 fn leasehold(arguments: &[&str]) -> Output {
@@ -43,7 +44,7 @@ fn every_help_variant_shows_the_command_groups() {
 
 #[test]
 fn bad_usage_exits_2_and_says_what_is_missing() {
-    let table: [(&[&str], &str); 40] = [
+    let table: [(&[&str], &str); 44] = [
         (&[], "Usage"),
         (&["no-such-subcommand"], "no-such-subcommand"),
         (&["acquire"], "<NAME>"),
@@ -78,6 +79,10 @@ fn bad_usage_exits_2_and_says_what_is_missing() {
         (&["--output", "csv", "status"], "only bench"),
         (&["--log", "a=b=c", "status"], "--log"),
         (&["--bearer-file", "token", "status"], "needs --ca"),
+        (&["--cert", "own.pem", "--key", "own.key", "status"], "needs --ca"),
+        (&["once", "r", "--run", "", "true"], "--run"),
+        (&["acquire", "r", "--shared", "--slots", "2"], "--slots"),
+        (&["ui", "--ui-cert", "own.pem"], "--ui-key"),
         (&["--ca", "ca.pem", "--cert", "own.pem", "status"], "--cert and --key"),
         (&["certs", "/dev/null/certs", "--client", "peer"], "reserved"),
         (&["dev", "--advertise", "proxy:1", "true"], "--nodes 1"),
@@ -199,6 +204,41 @@ fn a_web_ui_that_other_machines_can_reach_refuses_credentials_of_its_own() {
             "{output:?}"
         );
     }
+}
+
+#[test]
+fn a_web_ui_on_loopback_needs_its_random_key_and_applies_its_options() {
+    let files = SecurityFiles::new();
+    let mut servers = ["--host ui.example", "--ui-cert server.pem --ui-key server.key"].map(|it| {
+        let mut ui = Command::new(binary());
+        ui.args(["ui", "--endpoints=127.0.0.1:9"]).args(it.split(' '));
+        ui.current_dir(files.path("certs"))
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null())
+            .spawn()
+            .unwrap()
+    });
+    let [plain, encrypted] = servers.each_mut().map(|it| lines(it).next().unwrap());
+    let (address, key) = plain.trim_start_matches("http://").split_once("/#key=").unwrap();
+    let statuses = [key, "guessed", &format!("{key}\r\nauthorization: Bearer a")].map(|rest| {
+        let mut stream = TcpStream::connect(address).unwrap();
+        let request =
+            format!("GET /api/absent HTTP/1.1\r\nhost: ui.example\r\nleasehold-ui: {rest}\r\n\r\n");
+        stream.write_all(request.as_bytes()).unwrap();
+        BufReader::new(stream).lines().next().unwrap().unwrap()[9..12].to_owned()
+    });
+    for mut server in servers {
+        server.kill().unwrap();
+        server.wait().unwrap();
+    }
+    assert_eq!(statuses, ["404", "401", "403"]);
+    assert!(encrypted.starts_with("https://") && !encrypted.contains(key), "{encrypted}");
+}
+
+#[test]
+fn a_client_does_not_fall_back_to_plain_text_if_its_ca_is_unreadable() {
+    let output = leasehold(&["--endpoints=127.0.0.1:9", "--ca=/no/such/file", "get", "r"]);
+    assert_eq!(code(&output), Some(78), "{output:?}");
 }
 
 #[test]

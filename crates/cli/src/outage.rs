@@ -97,3 +97,26 @@ fn with_finding(failure: Failure, found: Finding) -> Failure {
 fn wrong_server_failure(found: &Finding) -> Option<Failure> {
     (found.reason == "WRONG_SERVER").then(|| Failure::new(OTHER, found.reason, found))
 }
+
+#[cfg(test)]
+mod tests {
+    use leasehold_admin::{Error, Severity};
+    use leasehold_types::Fault;
+
+    use super::*;
+
+    #[test]
+    fn a_diagnosis_still_says_whether_the_request_may_have_taken_effect() {
+        let (server, problem, remedy) = Default::default();
+        let found =
+            Finding { severity: Severity::Down, reason: "NO_ANSWER", server, problem, remedy };
+        for (fault, is_unknown) in [
+            (Fault::OutcomeUnknown { why: String::new() }, true),
+            (Fault::NodeRemoved { others: String::new() }, false),
+        ] {
+            let failure = with_finding(Error::Request(fault.into()).into(), found.clone());
+            assert_eq!(failure.message.contains("may have taken effect"), is_unknown);
+            assert_eq!(failure.reason == "OUTCOME_UNKNOWN", is_unknown);
+        }
+    }
+}

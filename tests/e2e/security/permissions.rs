@@ -278,6 +278,9 @@ async fn a_bearer_token_authenticates_its_owner_and_an_allowlist_limits_connecti
     };
     let lease = ask(Some(&token), "jobs/a").await.unwrap().into_inner().lease.unwrap();
     assert_eq!(reason(&ask(Some(&token), "other/a").await.unwrap_err()), "NOT_ALLOWED");
+    let mut cli = cluster.command(&["get", "other/a", "--ca=certs/ca.pem", "--bearer-file=bearer"]);
+    let output = cli.arg("--timeout=1m").current_dir(files.path("")).output().unwrap();
+    assert!(String::from_utf8_lossy(&output.stderr).contains("bearer:ci"), "{output:?}");
     assert_eq!(reason(&ask(Some("guessed"), "jobs/b").await.unwrap_err()), "NOT_AUTHENTICATED");
     ask(None, "other/a").await.expect("anonymous clients may do everything here");
     // Without TLS, the token is refused, because others may have read it.
@@ -342,6 +345,11 @@ async fn access_check_prints_the_matching_rule() {
     for refused in [["--as", "cn:bob", "hold", "jobs"], ["--as", "cn:eve", "inspect", "jobs/"]] {
         let refused = check(&refused);
         assert_eq!(refused.status.code(), Some(77), "{refused:?}");
+    }
+    let rule = "[[rule]]\nprincipals = ['cn:bob']\nresources = ['a']\nmay = ['hold']";
+    files.write("access.toml", rule);
+    for (permission, resource, code) in [("hold", "a", 0), ("force", "a", 77), ("hold", "", 77)] {
+        assert_eq!(check(&["--as=cn:bob", permission, resource]).status.code(), Some(code));
     }
 }
 

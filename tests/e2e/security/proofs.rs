@@ -143,4 +143,15 @@ async fn a_store_with_grant_keys_refuses_forged_tokens_even_during_key_rotation(
     let put = ["lock", "data/c", "--", "leasehold", "data", "put", "data/c", "k", "v"];
     let output = files.cli(&cluster, "ann", &put).await;
     assert!(output.status.success(), "{output:?}");
+    // `acquire` prints all that a fenced read needs.
+    let output = files.cli(&cluster, "ann", &["--output=json", "acquire", "data/c"]).await;
+    let lease: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    let [token, proof, id] =
+        ["token", "proof", "cluster_id"].map(|it| lease[it].to_string().replace('"', ""));
+    for verb in ["get", "list"] {
+        let line =
+            format!("data {verb} data/c k --token {token} --proof {proof} --cluster-id {id}");
+        let output = files.cli(&cluster, "ann", &Vec::from_iter(line.split(' '))).await;
+        assert!(output.status.success(), "{output:?}");
+    }
 }

@@ -364,6 +364,9 @@ mod tests {
             let holders = report(state, gaps).describe_holders(at);
             assert_eq!(holders.as_deref(), expected, "{state} {gaps:?} {at:?}");
         }
+        let mut waiting = report("expired", &[]);
+        waiting.history.claims[0].token = 0;
+        assert_eq!(waiting.describe_holders((200, 300)).as_deref(), nobody);
         let mut truncated = report("released", &[]);
         truncated.history.more_resources = true;
         assert_eq!(truncated.describe_holders((100, 199)), None);

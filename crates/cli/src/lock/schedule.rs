@@ -361,4 +361,17 @@ mod tests {
             assert_eq!(signals(&mut schedule, 200, 2_000), expected);
         }
     }
+
+    #[test]
+    fn sigkill_comes_at_the_earliest_time_that_any_cause_requires() {
+        for (forwarded, killed) in [(2_000, 3_300), (2_900, 3_600)] {
+            let mut schedule = Schedule::new(WITH_KILL_AFTER, deadline(0));
+            schedule.on_sigterm_forwarded(&at(forwarded));
+            assert_eq!(
+                signals(&mut schedule, forwarded, 9_000).pop(),
+                Some((killed, Signal::KILL))
+            );
+            assert_eq!(schedule.cause(), Some(Cause::DeadlineNear));
+        }
+    }
 }
