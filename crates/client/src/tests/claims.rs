@@ -756,3 +756,37 @@ fn the_shortest_lease_determines_the_timeout_of_a_batched_renewal() {
     harness.claims.on_stream_opened(Duration::from_secs(60), harness.now);
     assert_eq!(harness.single_message_at(3_000).1, harness.single_message_at(5_000).1);
 }
+
+#[test]
+fn a_denial_cancels_an_unsettled_acquire_and_does_not_stop_renewals_or_releases() {
+    let denied = || failed(AccessRefusal::NotAuthenticated { why: "rotated".into() });
+    let mut harness = Harness::acquiring(0);
+    harness.at(0);
+    let (second, _) = harness.single_message_at(1_000);
+    assert_eq!(harness.answer(second, denied()), []);
+    assert!(matches!(harness.next_message().1.1, Command::Cancel { .. }));
+
+    let mut harness = Harness::holding();
+    for _renewal_then_release in 0..2 {
+        let (attempt, command) = harness.next_message().1;
+        harness.answer(attempt, denied());
+        assert_eq!(harness.next_message().1.1, command);
+        harness.claims.finish(KEY, harness.now);
+    }
+}
+
+#[test]
+fn an_old_member_is_blamed_for_a_timeout_only_if_no_attempt_may_have_applied() {
+    for (first, is_definite) in [(Fault::OldMember, true), (unknown(), false)] {
+        let mut harness = Harness::acquiring(0);
+        for fault in [first, Fault::OldMember] {
+            let (attempt, _) = harness.next_message().1;
+            harness.answer(attempt, failed(fault));
+        }
+        harness.at(10_000);
+        assert_eq!(
+            harness.changes()[0] == ClaimEvent::Failed(Fault::OldMember.into()),
+            is_definite
+        );
+    }
+}

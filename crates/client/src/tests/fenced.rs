@@ -65,6 +65,10 @@ async fn a_write_with_an_unknown_outcome_is_retried_with_the_same_sequence_and_a
     within(fenced.append("k", "b")).await.unwrap();
     assert_eq!(store.sequences(), [1, 1, 1, 2, 2, 2]);
     assert_eq!(store.value(), "ab");
+
+    store.inject_faults([WriteFault::AppliedAnswerLost]);
+    let refused = within(fenced.write(vec![Mutation::delete("k").expecting(7)])).await;
+    assert_eq!(refused.unwrap_err().reason(), "VERSION_MISMATCH", "every attempt gets this result");
 }
 
 #[tokio::test]
@@ -148,6 +152,10 @@ async fn all_handles_of_a_lease_share_one_write_sequence() {
     let expected: Vec<u64> = std::iter::once(1).chain(1..=30).collect();
     assert_eq!(store.sequences(), expected);
     assert_eq!(store.value(), "x".repeat(30));
+
+    let (second, address) = FakeStore::start().await;
+    within(StoreClient::new(&address).unwrap().fenced(&guard).put("k", "own")).await.unwrap();
+    assert_eq!(second.value(), "own", "each store has its own writer");
 }
 
 #[tokio::test]
@@ -397,6 +405,11 @@ async fn a_write_without_a_sequence_is_retried_only_if_it_was_not_applied() {
     let unknown = client.write_with("r", token, 0, append()).await;
     assert!(matches!(unknown, Err(Error::Fault(_))), "{unknown:?}");
     assert_eq!((store.log().len(), store.value()), (4, "aa".into()));
+
+    store.inject_faults([WriteFault::AppliedThenShutdown]);
+    let unknown = client.write_with("r", token, 0, append()).await;
+    assert!(matches!(unknown, Err(Error::Fault(fault)) if !fault.surely_not_applied()));
+    assert_eq!(store.value(), "aaa");
 }
 
 #[tokio::test]
@@ -435,6 +448,9 @@ async fn several_stores_are_used_only_if_they_have_the_same_database() {
     within(running.write_with("r", token, 2, vec![])).await.unwrap();
     let written = [first.log(), second.log()].concat();
     assert!(written.iter().all(|write| write.database_id == 7), "a client keeps its first id");
+    let wrong = Some(Error::Store(StoreRefusal::WrongDatabase));
+    assert_eq!(within(running.get("r", "k", Some(token))).await.err(), wrong);
+    assert_eq!(within(running.list("r", "", Some(token))).await.err(), wrong);
 }
 
 #[test]
@@ -446,4 +462,21 @@ fn store_config_errors_identify_the_invalid_field() {
     let zero = Duration::ZERO;
     assert_eq!(field(StoreConfig { request_timeout: zero, ..good() }), "request_timeout");
     assert_eq!(field(StoreConfig { connect_timeout: zero, ..good() }), "connect_timeout");
+}
+
+#[tokio::test]
+async fn once_fails_if_the_work_fails_or_its_record_is_refused() {
+    let Fixture { store, client, guard, .. } = fixture().await;
+    let fenced = client.fenced(&guard);
+    let failed = within(fenced.once::<(), _>("today", async { Err(Error::Closed) })).await;
+    assert_eq!((failed, store.log().len()), (Err(Error::Closed), 0));
+    store.inject_faults([WriteFault::NotAppliedThenOvertaken]);
+    within(fenced.once::<_, Error>("today", async { Ok(()) })).await.unwrap_err();
+}
+
+#[tokio::test]
+async fn a_page_may_exceed_its_size_limit_by_one_value() {
+    let Fixture { client, guard, .. } = fixture().await;
+    let entries = within(client.fenced(&guard).list("large")).await.unwrap();
+    assert!(entries[2].value.len() > leasehold_types::PAGE_BYTES_MAX);
 }

@@ -1,12 +1,13 @@
 //! Tests the session with a fake cluster on loopback. The test sets the clock, and no test measures
 //! real time.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::support::fake_lease::{CLUSTER_ID, FakeCluster};
 use super::support::{ManualClock, advance_clock_until, client, ms, until, within};
 use crate::lease::message::Command;
-use crate::{Error, LeaseState, LostReason};
+use crate::{Client, Error, LeaseState, LostReason};
 use futures_util::FutureExt;
 use leasehold_clock::Clock;
 use leasehold_types::{
@@ -29,6 +30,13 @@ fn rival_acquire(resource: &str, id: u8, wait_ms: u64) -> Command {
         principal: Default::default(),
         connection: Default::default(),
     })
+}
+
+fn in_memory() -> (FakeCluster, Client, Arc<ManualClock>) {
+    let clock = Arc::default();
+    let (cluster, config) = FakeCluster::in_memory(&clock);
+    cluster.serve_sessions();
+    (cluster, Client::new(config).unwrap(), clock)
 }
 
 fn some_if(condition: bool) -> Option<()> {
@@ -525,4 +533,44 @@ async fn an_invalid_field_is_reported_before_any_request_is_sent() {
         assert_eq!(field(within(client.acquire_all(names)).await.unwrap_err()), expected);
     }
     assert!(cluster.log().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lowered_default_ttl_keeps_the_wait_and_holds_reports_only_that_valid_lease() {
+    for wait in [ms(0), TTL] {
+        let (cluster, client, clock) = in_memory();
+        let refusal = Refusal::TtlTooLong { ttl_ms: 30_000, ttl_max_ms: 9_000 };
+        cluster.inject_fault(1, |faults| faults.refusals.push(refusal));
+        let _guard = within(client.acquire("r").wait(wait)).await.unwrap();
+        assert_eq!(ms(cluster.claims("r")[0].wait.as_ms()), wait);
+        assert_eq!((client.holds("r").await, client.holds("rs").await), (true, false));
+        clock.suspend(TTL);
+        assert!(!client.holds("r").await);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_release_of_a_set_reports_a_loss_rather_than_a_fault() {
+    let (cluster, client, clock) = in_memory();
+    let set = within(client.acquire_all(["a", "b"]).ttl(TTL)).await.unwrap();
+    cluster.apply(&Command::Cancel { request: set[1].request_id(), work_stopped: true });
+    within(set[1].end(true)).await.unwrap_err();
+    cluster.inject_fault(1, |faults| faults.mute = true);
+    let release = tokio::spawn(set.release());
+    advance_clock_until("the timeout", &clock, TTL / 3, || some_if(release.is_finished())).await;
+    assert_eq!(release.await.unwrap(), Err(Error::Lost(LostReason::NotHolder)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cluster_id_conflict_does_not_hide_an_unknown_outcome() {
+    let (cluster, client, _) = in_memory();
+    let guard = within(client.acquire("r")).await.unwrap();
+    let other = leasehold_types::ClusterId::new("another").unwrap();
+    assert!(client.identity().record_cluster_id(&client.config().endpoints[0], &other));
+    cluster.inject_fault(1, |faults| faults.cut_off = true);
+    let (token, id) = (guard.token(), guard.request_id());
+    for error in [client.release("r", token).await.err(), client.cancel(id).await.err()] {
+        let error = error.unwrap();
+        assert!(error.reason() == "OUTCOME_UNKNOWN" && error.to_string().contains("another"));
+    }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::{Problem, duration_from_std};
-use leasehold_types::{AccessRefusal, WatchRefusal};
+use leasehold_types::{AccessRefusal, LimitReached, Refusal, ResourceName, WatchRefusal};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::support::fake_lease::FakeCluster;
@@ -60,7 +60,7 @@ impl Fixture {
 }
 
 /// The lease of a worker, which is named after its token.
-fn member(token: u64, count: u32) -> pb::Lease {
+pub(super) fn member(token: u64, count: u32) -> pb::Lease {
     pb::Lease {
         resource: format!("orders/workers/{token}"),
         holder: token.to_string(),
@@ -102,6 +102,9 @@ async fn the_share_follows_each_event_and_each_new_listing() {
         (NoteSet, 4, "shards=12", 5),
         (Expired, 5, "shards=12", 6),
         (Released, 4, "shards=12", 12),
+        // A flapping worker is ignored.
+        (Expired, 5, "shards=12", 12),
+        (Granted, 5, "shards=12", 12),
     ]) {
         let pb::Lease { resource, holder, ttl, .. } = member(token, 12);
         let mut event = pb::Event { revision, resource, holder, token, ttl, ..Default::default() };
@@ -109,6 +112,8 @@ async fn the_share_follows_each_event_and_each_new_listing() {
         cluster.next_watch(vec![Ok(pb::WatchResponse { events: vec![event], revision })]);
         assert_eq!(fixture.share().await, share, "{kind:?} {token} {note}");
     }
+    sleep(SETTLE).await;
+    assert_eq!(fixture.share().await, 6, "it counts again without another event");
 }
 
 #[tokio::test(start_paused = true)]
@@ -218,4 +223,50 @@ async fn a_worker_does_not_join_if_any_worker_or_shard_has_another_count() {
         assert_eq!(within(shards.leave()).await, Err(error));
         assert!(fixture.cluster.acquires().is_empty());
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_worker_leaves_if_an_older_worker_with_another_count_joined_at_the_same_time() {
+    for (other, stays) in [(1, false), (3, true)] {
+        let fixture = Fixture::new(vec![]);
+        let previous = within(fixture.client.acquire(OWN)).await.unwrap();
+        let shards = fixture.worker(1).start().unwrap();
+        assert_eq!(fixture.share().await, 0);
+        fixture.cluster.set_listed(vec![member(2, 1), member(other, 9)]);
+        fixture.clock.advance(ms(50));
+        within(previous.release()).await.unwrap();
+        assert_eq!(within(shards.next()).await.is_ok(), stays);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_worker_outlasts_full_quotas_as_failing_but_stops_at_a_permanent_refusal() {
+    let reached =
+        || LimitReached { name: "max".into(), limit: 1, unit: "x".into(), per_caller: true };
+    let resource = ResourceName::new("orders").unwrap();
+    for (refusal, stays) in [
+        (Refusal::TooManyClaims { reached: reached() }, true),
+        (Refusal::TooManyNotes { reached: reached() }, true),
+        (Refusal::TooManyWaiters { resource, reached: reached() }, true),
+        (Refusal::TtlTooLong { ttl_ms: 3_000, ttl_max_ms: 2_000 }, false),
+    ] {
+        let fixture = Fixture::new(vec![member(1, 1)]);
+        let shards = fixture.worker(1).start().unwrap();
+        let shard = next(&shards).await;
+        fixture.cluster.inject_fault(1, |faults| faults.refusals = vec![refusal; 2]);
+        // The worker must replace a shard that has a stop notice.
+        shard.give_notice();
+        shard.finish();
+        assert_eq!(within(shards.next()).await.is_ok(), stays);
+        assert!(!stays || fixture.cluster.notes()[0].0 == "shards=1 failing");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shard_gets_its_stop_notice_as_early_as_configured() {
+    let fixture = Fixture::new(vec![member(1, 1)]);
+    let shards = fixture.worker(1).notice(TTL / 3).start().unwrap();
+    let shard = next(&shards).await;
+    fixture.clock.advance(TTL * 2 / 3);
+    assert!(shard.should_stop());
 }

@@ -200,3 +200,32 @@ async fn an_observer_rereads_the_election_after_compaction() {
     assert_eq!(within(observer.next()).await, Ok(None));
     assert_eq!(within(observer.next()).await.unwrap().unwrap().token.get(), 5);
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_existing_lease_is_the_leader_only_if_it_is_exclusive_or_the_observed_slot() {
+    use pb::LeaseKind::{Exclusive, Shared, Slot};
+    for (name, kind, leads) in
+        [("r", Exclusive, true), ("r", Shared, false), ("r", Slot, false), ("r#0", Slot, true)]
+    {
+        let (cluster, config) = FakeCluster::in_memory(&Default::default());
+        let mut lease = super::shards::member(5, 1);
+        (lease.resource, lease.kind, lease.slots) =
+            (name.into(), kind.into(), (kind == Slot).into());
+        cluster.set_listed(vec![lease]);
+        cluster.next_watch(vec![message(&[], 1)]);
+        let leader = within(Client::new(config).unwrap().observe(name).next()).await.unwrap();
+        assert_eq!(leader.is_some(), leads, "{name} {kind:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_event_keeps_its_details_and_a_malformed_event_is_not_skipped() {
+    let (cluster, config) = FakeCluster::in_memory(&Default::default());
+    let forced = pb::Event { slot: Some(3), time_ms: 4, is_forced: true, ..event(11) };
+    let events = vec![forced, pb::Event { kind: 0, ..event(12) }, event(13)];
+    cluster.next_watch(vec![Ok(pb::WatchResponse { events, revision: 13 })]);
+    let mut watch = Client::new(config).unwrap().watch("", None).await.unwrap();
+    let it = within(watch.next()).await.unwrap().unwrap();
+    assert_eq!((it.claim, it.slot, it.time_ms, it.is_forced), (1, Some(3), 4, true));
+    within(watch.next()).await.unwrap().unwrap_err();
+}

@@ -19,7 +19,7 @@ use leasehold_api::{
     CheckedCancel, CheckedRelease, Problem, acquire_from_wire, duration_from_ms, renew_from_wire,
 };
 use leasehold_clock::Clock;
-use leasehold_types::{Acquire, Address, Caller, Fault, RequestId};
+use leasehold_types::{Acquire, Address, Caller, Fault, Refusal, RequestId};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
@@ -43,6 +43,8 @@ pub struct Faults {
     pub answers_to_lose: u32,
     /// Answers every request with "outcome unknown", like a leader that cannot reach a majority.
     pub cut_off: bool,
+    /// Refuses the next Acquires with these, last first.
+    pub refusals: Vec<Refusal>,
     /// Redirects requests to the leader instead of forwarding them.
     pub does_not_forward: bool,
     /// Keeps a watch open and silent after its last message.
@@ -302,6 +304,9 @@ impl FakeCluster {
         let faults = &mut shared.nodes.get_mut(&node).expect("a node").faults;
         if faults.mute {
             return None;
+        }
+        if let Some(refusal) = faults.refusals.pop_if(|_| matches!(command, Command::Acquire(_))) {
+            return Some(Reply::Failed { problem: refusal.into(), retry_after: None });
         }
         if faults.cut_off {
             let problem = Problem::from(Fault::OutcomeUnknown { why: "no majority".into() });

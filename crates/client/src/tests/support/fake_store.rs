@@ -10,7 +10,7 @@ use leasehold_api::pb::store::v1 as pb;
 use leasehold_api::pb::store::v1::store_service_server::{StoreService, StoreServiceServer};
 use leasehold_api::pb::store::v1::write_stream_response::Result as Answer;
 use leasehold_api::{Failure, Problem};
-use leasehold_types::{AccessRefusal, Fault, StoreRefusal};
+use leasehold_types::{AccessRefusal, Fault, PAGE_BYTES_MAX, StoreRefusal};
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio_stream::wrappers::{TcpListenerStream, UnboundedReceiverStream};
@@ -33,6 +33,8 @@ pub enum WriteFault {
     AppliedThenSilence,
     /// The write is applied, and then the stream breaks. All unsent responses are lost.
     AppliedThenStreamBreaks,
+    /// The write is applied, and then the stream ends with a fault that means "not applied".
+    AppliedThenShutdown,
     /// The write is applied. It is answered together with the next write on the stream.
     AnsweredWithNext,
     /// The write is refused, because the bearer token of its stream is no longer accepted.
@@ -122,6 +124,11 @@ impl FakeStore {
         self.shared.lock().fences.clone()
     }
 
+    fn check_database(&self, id: u64) -> Result<(), Problem> {
+        let is_own = [0, self.shared.lock().database_id].contains(&id);
+        is_own.then_some(()).ok_or(StoreRefusal::WrongDatabase.into())
+    }
+
     fn read(&self, fence: Fence) -> Result<pb::Mark, Status> {
         let (mut shared, token) = (self.shared.lock(), fence.1);
         shared.fences.push(fence);
@@ -137,6 +144,15 @@ impl FakeStore {
 
 impl Shared {
     fn write(&mut self, write: &pb::WriteRequest) -> Result<pb::WriteResponse, StoreRefusal> {
+        if let Some(expected_version) = write.mutations.iter().find_map(|it| it.expected_version) {
+            let (mutation, key, actual_version) = (0, "k".into(), expected_version + 1);
+            return Err(StoreRefusal::VersionMismatch {
+                mutation,
+                key,
+                expected_version,
+                actual_version,
+            });
+        }
         let own = (write.token, write.sequence);
         if own == self.mark && write.sequence > 0 {
             return Ok(self.last);
@@ -239,6 +255,9 @@ impl StoreService for FakeStore {
                 match fault {
                     Some(WriteFault::AppliedThenSilence) => std::future::pending().await,
                     Some(WriteFault::AppliedThenStreamBreaks) => return,
+                    Some(WriteFault::AppliedThenShutdown) => {
+                        return drop(sender.send(Err(Problem::from(Fault::ShuttingDown).into())));
+                    }
                     Some(WriteFault::AnsweredWithNext) => {}
                     _ => unsent.drain(..).for_each(|answer| _ = sender.send(Ok(answer))),
                 }
@@ -251,6 +270,7 @@ impl StoreService for FakeStore {
         &self,
         request: Request<pb::GetRequest>,
     ) -> Result<Response<pb::GetResponse>, Status> {
+        self.check_database(request.get_ref().database_id)?;
         let pb::GetRequest { key, resource, token, cluster_id, proof, .. } = request.into_inner();
         let mark = self.read((resource, token, cluster_id, proof))?;
         let value = self.shared.lock().value.clone().into();
@@ -263,6 +283,9 @@ impl StoreService for FakeStore {
         &self,
         request: Request<pb::ListRequest>,
     ) -> Result<Response<pb::ListResponse>, Status> {
+        self.check_database(request.get_ref().database_id)?;
+        let is_large = request.get_ref().prefix == "large" && request.get_ref().page_token == "b";
+        let value = vec![0; if is_large { PAGE_BYTES_MAX + (1 << 20) } else { 0 }].into();
         // There are three pages with one key each.
         let pb::ListRequest { page_token, resource, token, cluster_id, proof, .. } =
             request.into_inner();
@@ -273,7 +296,7 @@ impl StoreService for FakeStore {
             _ => ("c", ""),
         };
         Ok(Response::new(pb::ListResponse {
-            entries: vec![pb::Entry { key: key.into(), ..pb::Entry::default() }],
+            entries: vec![pb::Entry { key: key.into(), value, ..pb::Entry::default() }],
             next_page_token: next.into(),
             mark: Some(mark),
         }))
