@@ -234,7 +234,10 @@ async fn a_remedy_fits_the_cause_of_its_finding() {
         configure(&mut servers[1], other, refusal);
         servers
     };
+    let mut forged = healthy();
+    forged[3].store.as_mut().unwrap().highest_token = 1 << 62;
     for (servers, expected) in [
+        (forged, "too large for a real token"),
         (configured("2s", ""), "`leasehold cluster set ttl_max 2s`"),
         (configured("2s", "too small"), "correct the config: too small"),
         (configured("1s", ""), "the same [cluster] section"),
@@ -283,4 +286,12 @@ async fn an_outage_names_its_root_cause_and_a_warning_is_no_outage() {
         let outage = Network::new(servers).inspector(&|it| it.starts_with(listed)).outage().await;
         assert_eq!(outage.map(|it| it.reason), expected);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_store_is_not_ahead_because_of_tokens_that_are_granted_during_the_check() {
+    let mut servers = healthy();
+    servers.iter_mut().for_each(|it| it.is_busy = true);
+    servers[3].latency_ms = 100;
+    assert_eq!(findings(&inspector(servers)).await, "");
 }

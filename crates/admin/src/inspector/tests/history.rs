@@ -155,4 +155,12 @@ async fn a_release_is_explained_only_if_it_was_forced_or_the_lease_may_have_been
         (|it| force(it, 8, 0), "The log of a node has the reason."),
     ];
     check_explanations(ClaimState::Forced, 120_000, forced).await;
+
+    // Only the node that served the request knows the reason.
+    let mut servers = servers(2, 0);
+    let claim =
+        pb::ClaimRecord { token: 7, state: ClaimState::Forced.into(), ..Default::default() };
+    servers.iter_mut().for_each(|it| it.history.claims.push(claim.clone()));
+    force(&mut servers[1].history, 7, 0);
+    assert!(history(servers).await.unwrap().claims[0].explanation.ends_with("stuck"));
 }

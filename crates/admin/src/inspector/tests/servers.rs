@@ -50,6 +50,8 @@ pub(super) struct FakeServer {
     pub(super) failing_commits: u32,
     /// Whether the node forwards commits, but does not apply them.
     pub(super) is_stuck: bool,
+    /// Whether the server sees a new token every millisecond.
+    pub(super) is_busy: bool,
     pub(super) pings: BTreeMap<u64, PingResponse>,
     /// How many of the next pings fail, regardless of `pings`.
     pub(super) failing_pings: u32,
@@ -68,6 +70,11 @@ impl FakeServer {
     }
 
     fn respond(&mut self, method: &str, request: &[u8], uptime: Duration) -> Option<Vec<u8>> {
+        if self.is_busy {
+            let token = uptime.as_millis() as u64;
+            self.store.iter_mut().for_each(|it| it.highest_token = token);
+            self.diagnosis.node.iter_mut().for_each(|it| it.last_token = token);
+        }
         Some(match method {
             _ if self.failing_calls > 0 => {
                 self.failing_calls -= 1;
