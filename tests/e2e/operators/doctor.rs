@@ -125,7 +125,8 @@ async fn doctor_finds_faults_in_files_limits_and_processes() {
 
     let doctor = async || cluster.cli(&[&DOCTOR[..], &["--timeout=1m"]].concat()).await;
     let expected = [
-        "warning (CERTIFICATE) node-1: ",
+        // Its severity rises if a link times out on a busy machine.
+        "(CERTIFICATE) node-1: ",
         "old.pem of node-1 is not valid for 127.0.0.1",
         "the certificate of the client dns:bob.example expires at",
         "the values of [timing] differ",
