@@ -225,7 +225,7 @@ async fn operator_mistakes_are_refused_and_change_nothing() {
     let backup = cluster.directory().join("backup").display().to_string();
     run_ok(&cluster, &["--endpoints", &foreign, "backup", &backup]).await;
     let restore = ["restore", &backup, "--grace-period=0s"];
-    let mistakes: [(&[&str], &str); 19] = [
+    let mistakes: [(&[&str], &str); 20] = [
         (&["restore", &backup, "--single", &new], "--grace-period is missing"),
         (&["init", &new], "--single"),
         (&[&restore[..], &[&new]].concat(), "--single"),
@@ -240,6 +240,7 @@ async fn operator_mistakes_are_refused_and_change_nothing() {
         (&["add", &foreign], "belongs to cluster"),
         (&["add", &misnamed], "cluster_name"),
         (&["remove", "nobody"], &format!("node-3 ({three}, id ")),
+        (&["remove", "node-"], "is not a member"),
         (&["remove", &foreign], "is not a member"),
         (&["transfer-leader", "nobody"], "is not a member"),
         (&["replace", "node3", &new], "is not a member"),

@@ -102,6 +102,11 @@ async fn every_subcommand_refuses_mixed_endpoints_and_a_cluster_id_mismatch() {
             &[&own, &other],
         );
     }
+    // These commands carry a token from the endpoints' cluster to the store.
+    for subcommand in ["data reset-mark r", "data prune r", "once r -- true"] {
+        let mixed = run(&cluster, &format!("--endpoints {other_node} {subcommand}")).await;
+        assert_fails(&mixed, 1, &[&own, &other]);
+    }
     let adopt = format!("--endpoints {other_node} --cluster-id {own} data adopt {other}");
     let adopted = run(&cluster, &adopt).await;
     assert!(adopted.status.success(), "{adopted:?}");

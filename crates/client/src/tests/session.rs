@@ -58,13 +58,14 @@ async fn release_sets_work_stopped_only_for_a_valid_or_unused_lease() {
     let others =
         ["abandon", "abandon the set", "drop", "drop the set", "lost", "by token", "by id"];
     for way in stopping.into_iter().chain(others) {
-        for kind in ["exclusive", "shared", "slot"] {
+        for kind in ["exclusive", "shared", "slot", "hold_at_least"] {
             let (name, before) = (format!("{way} {kind}"), cluster.ends().len());
             let one = client.acquire(&name).ttl(TTL).lock_delay(TTL);
             let all = client.acquire_all([&name]).ttl(TTL).lock_delay(TTL);
             let (one, all) = match kind {
                 "shared" => (one.shared(), all.shared()),
                 "slot" => (one.slots(2), all.slots(2)),
+                "hold_at_least" => (one.hold_at_least(TTL), all.hold_at_least(TTL)),
                 _ => (one, all),
             };
             let one = async || within(one).await.unwrap();
@@ -113,7 +114,8 @@ async fn release_sets_work_stopped_only_for_a_valid_or_unused_lease() {
                 else {
                     panic!("{end:?}")
                 };
-                assert_eq!(*work_stopped, stopping.contains(&way), "{name}");
+                let stays_blocked = kind == "hold_at_least" && way.starts_with("release");
+                assert_eq!(*work_stopped, stopping.contains(&way) && !stays_blocked, "{name}");
             }
         }
     }

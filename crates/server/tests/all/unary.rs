@@ -162,6 +162,30 @@ async fn refusals_and_forced_releases_are_redacted_by_the_permissions_for_their_
 }
 
 #[tokio::test]
+async fn a_holder_that_has_lost_the_permission_to_hold_cannot_change_its_note() {
+    let rules = |held: &str| {
+        format!(
+            "rule = [
+                {{ principals = ['anonymous'], may = ['admin', 'inspect'], resources = [''] }},
+                {{ principals = ['anonymous'], may = ['hold'], resources = ['{held}'] }},
+            ]"
+        )
+    };
+    let cluster = Cluster::start_with_access(&rules("")).await;
+    let mut client = cluster.lease(0);
+    let kept = granted(&mut client, acquire_long("kept/a")).await;
+    let lost = granted(&mut client, acquire_long("lost/a")).await;
+    let digest = async || cluster.status(0).await.map(|status| status.access_digest);
+    let old = digest().await.expect("a status");
+    std::fs::write(cluster.access_file(), rules("kept/")).unwrap();
+    eventually("the new rules hold", async || digest().await.filter(|new| *new != old)).await;
+    for (pb::Lease { request_id, resource, .. }, is_allowed) in [(kept, true), (lost, false)] {
+        let request = pb::SetNoteRequest { request_id, note: "new".into(), sequence: 0 };
+        assert_eq!(within(client.set_note(request)).await.is_ok(), is_allowed, "{resource}");
+    }
+}
+
+#[tokio::test]
 async fn concurrent_changes_of_different_settings_all_take_effect() {
     let cluster = Cluster::start(1).await;
     let operator = AdminServiceClient::new(cluster.channel(0));

@@ -92,7 +92,8 @@ async fn a_watch_with_any_filter_resumes_after_any_event() {
     let last = whole[6].revision;
 
     let mut resumed = Vec::new();
-    for (prefix, exact) in [("", false), ("r", false), ("r", true), ("r/", false), ("r/", true)] {
+    let prefixes = ["", "r", "r/"].map(|prefix| (prefix, false));
+    for (prefix, exact) in [prefixes, ["r", "r/", "r#0"].map(|name| (name, true))].concat() {
         for after in whole.iter().map(|event| event.revision).chain([start]) {
             let request =
                 pb::WatchRequest { prefix: prefix.into(), after_revision: Some(after), exact };
