@@ -84,20 +84,20 @@ async fn shared_leases_are_concurrent_and_read_only_and_do_not_overtake_a_writer
 async fn force_release_ends_more_shared_leases_than_fit_into_one_log_entry() {
     let cluster = Cluster::start(1).await;
     let (client, _) = connect(&cluster);
+    // One entry ends 4,096 leases or lock-delays, so each forced release needs three entries.
+    let read = |_| client.acquire("file").shared().ttl(HOUR).lock_delay(HOUR).into_future();
     let mut readers = Vec::new();
-    for (name, work_stopped, in_lock_delay) in [("stopped", true, 0), ("running", false, 4_200)] {
-        let read = |_| client.acquire(name).shared().ttl(HOUR).lock_delay(HOUR).into_future();
-        for _ in 0..42 {
-            readers
-                .extend((0..100).map(read).collect::<tokio::task::JoinSet<_>>().join_all().await);
-        }
-        wait_for_counts(&client, name, 4_200, 0).await;
-        let token = readers.last().unwrap().as_ref().unwrap().token().get();
-        let (resource, reason) = (name.into(), "test".into());
+    for _ in 0..82 {
+        readers.extend((0..100).map(read).collect::<tokio::task::JoinSet<_>>().join_all().await);
+    }
+    wait_for_counts(&client, "file", 8_200, 0).await;
+    let token = readers.last().unwrap().as_ref().unwrap().token().get();
+    for (work_stopped, in_lock_delay) in [(false, 8_200), (true, 0)] {
+        let (resource, reason) = ("file".into(), "test".into());
         let force = ForceReleaseRequest { resource, token, reason, work_stopped };
         AdminServiceClient::new(channel(cluster.address(0))).force_release(force).await.unwrap();
-        let status = client.get(name).await.unwrap();
-        assert_eq!((status.holders, status.in_lock_delay), (0, in_lock_delay), "{name}");
+        let status = client.get("file").await.unwrap();
+        assert_eq!((status.holders, status.in_lock_delay), (0, in_lock_delay), "{work_stopped}");
     }
 }
 

@@ -1,8 +1,10 @@
 //! Tests with three nodes: forwarding, retries through other nodes, stops and restarts.
 
 use crate::common::*;
+use futures_util::FutureExt;
+use futures_util::future::join_all;
 use leasehold_api::pb::admin::v1::admin_service_client::AdminServiceClient;
-use leasehold_api::pb::admin::v1::{BackupRequest, TransferLeaderRequest};
+use leasehold_api::pb::admin::v1::{BackupRequest, ConfigureRequest, TransferLeaderRequest};
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::session_response::Message;
 use tonic_health::pb::HealthCheckRequest;
@@ -281,12 +283,39 @@ async fn a_node_without_a_quorum_returns_an_error_and_is_unhealthy() {
     .await;
     let refused = within(cluster.lease(0).acquire(acquire("r"))).await.expect_err("no majority");
     assert!(["NO_LEADER", "OUTCOME_UNKNOWN"].contains(&reason(&refused)), "{refused:?}");
-    let refused = within(cluster.lease(0).get(pb::GetRequest { resource: "r".into() })).await;
-    assert_eq!(reason(&refused.expect_err("no majority")), "NO_LEADER");
-    let mut admin = AdminServiceClient::new(cluster.channel(0));
-    let refused = within(admin.backup(BackupRequest { local: false })).await;
-    assert_eq!(reason(&refused.expect_err("the backup could be stale")), "NO_LEADER");
-    let refused = within(admin.transfer_leader(TransferLeaderRequest::default())).await;
+    // Every kind of read must fail, because this node's state could be stale. The reads run
+    // concurrently, because each waits for a leader until its deadline.
+    let (lease, admin) = (cluster.lease(0), AdminServiceClient::new(cluster.channel(0)));
+    let list = async |page_token: &str, principal: &str| {
+        let (page_token, principal) = (page_token.into(), principal.into());
+        let request = pb::ListRequest { page_token, principal, ..Default::default() };
+        lease.clone().list(request).await.map(drop)
+    };
+    let watch = async |after_revision: Option<u64>, exact: bool| {
+        let request = pb::WatchRequest { prefix: "r".into(), after_revision, exact };
+        lease.clone().watch(request).await.map(drop)
+    };
+    let get = async { lease.clone().get(pb::GetRequest { resource: "r".into() }).await.map(drop) };
+    let settings = async { admin.clone().configure(ConfigureRequest::default()).await.map(drop) };
+    let backup = async { admin.clone().backup(BackupRequest { local: false }).await.map(drop) };
+    let (kinds, reads): (Vec<_>, Vec<_>) = [
+        ("get", get.boxed_local()),
+        ("first page", list("", "").boxed_local()),
+        ("later page", list("a", "").boxed_local()),
+        ("first page of a principal", list("", "cn:ann").boxed_local()),
+        ("later page of a principal", list("a", "cn:ann").boxed_local()),
+        ("new watch", watch(None, false).boxed_local()),
+        ("resumed watch", watch(Some(0), false).boxed_local()),
+        ("watch of one resource", watch(None, true).boxed_local()),
+        ("settings", settings.boxed_local()),
+        ("backup", backup.boxed_local()),
+    ]
+    .into_iter()
+    .unzip();
+    for (kind, answer) in kinds.into_iter().zip(within(join_all(reads)).await) {
+        assert_eq!(reason(&answer.expect_err(kind)), "NO_LEADER", "{kind}");
+    }
+    let refused = within(admin.clone().transfer_leader(TransferLeaderRequest::default())).await;
     assert_eq!(reason(&refused.expect_err("no majority")), "NO_LEADER");
     // The claim is queued, so the status must not say that the call had no effect.
     let ended = within(waiting).await.expect("no panic").expect_err("its renewals fail");
