@@ -335,6 +335,33 @@ async fn the_job_of_a_nested_lock_is_killed_immediately_when_the_outer_lease_is_
 }
 
 #[tokio::test]
+async fn a_read_under_a_lock_shuts_out_the_previous_holder() {
+    let cluster = Cluster::start(1).await;
+    // The options of `lock`, the name to read, what comes before the read, and whether it fences.
+    let cases = [
+        ("", "", "", true),
+        (" --shared", "", "", true),
+        (" --slots 1", "#0", "", true),
+        ("", "", "leasehold lock inner ", true),
+        (" --slots 1", "#0", "leasehold lock inner ", true),
+        (" --slots 1", "", "", false),
+        ("", "/other", "", false),
+        ("", "", "env -u LEASEHOLD_TOKEN ", false),
+    ];
+    for (number, (kind, suffix, prefix, fences)) in cases.into_iter().enumerate() {
+        for (verb, rest) in [("get", " key --default 0"), ("list", "")] {
+            let (resource, name) = (format!("{verb}{number}"), format!("{verb}{number}{suffix}"));
+            let old = text(&run(&cluster, &format!("acquire old/{resource}")));
+            let read = format!("{prefix}leasehold data {verb} {name}{rest}");
+            let output = run(&cluster, &format!("lock {resource}{kind} -- {read}"));
+            assert!(output.status.success(), "{output:?}");
+            let late = run(&cluster, &format!("data put {name} key late --token {}", old.trim()));
+            assert_eq!(late.status.code(), Some(if fences { 73 } else { 0 }), "{kind}: {read}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_nested_claim_is_refused_only_if_it_would_deadlock() {
     let cluster = Cluster::start(1).await;
     let has_ended = "LEASEHOLD_ENCLOSING=$(leasehold lock s printenv LEASEHOLD_ENCLOSING)

@@ -177,6 +177,8 @@ async fn an_operator_can_force_a_release_and_unblock_a_resource_after_a_forged_t
     let arguments = with(force("he is gone"));
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     assert_eq!(run("bob", &arguments).await.status.code(), Some(77), "bob lacks the permission");
+    let read = run("bob", &["data", "list", "jobs/a", "--token", &old]).await;
+    assert!(format!("{read:?}").contains("a read with a token needs `write`"), "{read:?}");
     // Audit lines for refusals are rate-limited. That limit must not drop an operator's actions.
     for node in 0..3 {
         let channel = channel(&files.connector("bob"), cluster.address(node));

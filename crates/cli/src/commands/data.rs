@@ -16,7 +16,7 @@ use super::daemon::ConfigArgs;
 use crate::backup::{BackupKind, Input, Output, TargetArgs};
 use crate::common::Common;
 use crate::connect;
-use crate::exit::{Exit, Failure, OTHER};
+use crate::exit::{Exit, Failure, NOT_ALLOWED, OTHER};
 use crate::lock::environment::OuterLease;
 use crate::output::{Format, Show, print_bytes, say};
 
@@ -27,8 +27,11 @@ const HOLDERS_ARE_REFUSED: &str = "leasehold: the store refuses all existing lea
 ///
 /// Every key belongs to a resource, and one lease protects all keys of its resource. A write needs
 /// the token of that lease. If the store has seen a larger token, it refuses the write, and the
-/// command exits with 73. A command that runs under `leasehold lock` can omit --token for the
-/// locked resource.
+/// command exits with 73.
+///
+/// Before a write that depends on a read, read with the token too. Otherwise the previous holder
+/// can still change the value in between. Under `leasehold lock`, reads and writes of the locked
+/// resource use its token by default.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -215,7 +218,7 @@ struct GetArgs {
     /// The key
     key: String,
     /// Before reading, make the store refuse smaller tokens: no earlier holder can then change the
-    /// value
+    /// value [default: the token of a surrounding `leasehold lock` of this resource or slot]
     #[arg(long, allow_negative_numbers = true)]
     token: Option<u64>,
     /// If the key does not exist, print this value and exit with 0
@@ -230,7 +233,8 @@ struct ListArgs {
     /// Only keys that start with this
     #[arg(default_value = "", hide_default_value = true)]
     prefix: String,
-    /// Before reading, make the store refuse smaller tokens
+    /// Before reading, make the store refuse smaller tokens [default: the token of a surrounding
+    /// `leasehold lock` of this resource or slot]
     #[arg(long, allow_negative_numbers = true)]
     token: Option<u64>,
 }
@@ -488,8 +492,25 @@ struct Store<'a> {
 }
 
 impl Store<'_> {
-    fn client(&self) -> Result<StoreClient, Failure> {
-        Ok(self.common.store_client(&self.common.cluster_id)?.with_proof(self.proof))
+    /// The client for a request under `lease`.
+    fn client(&self, lease: Option<&OuterLease>) -> Result<StoreClient, Failure> {
+        let proof = lease.and_then(|lease| lease.proof).or(self.proof);
+        Ok(self.common.store_client(&self.common.cluster_id)?.with_proof(proof))
+    }
+
+    /// The client and the token for a read.
+    fn reader(
+        &self,
+        resource: &str,
+        given: Option<u64>,
+    ) -> Result<(StoreClient, Option<FencingToken>), Failure> {
+        let lease = match outer_lease(resource, given) {
+            // The lease on one slot does not cover the whole resource, which anyone may read.
+            Err(_) if given.is_none() => None,
+            lease => lease?,
+        };
+        let token = given.or(lease.as_ref().map(|lease| lease.token));
+        Ok((self.client(lease.as_ref())?, token.map(connect::token).transpose()?))
     }
 
     async fn write(
@@ -498,12 +519,22 @@ impl Store<'_> {
         write: &WriteArgs,
         mutation: Option<(Mutation, Option<u64>)>,
     ) -> Result<Exit, Failure> {
-        let token = token_for(resource, write.token)?;
+        let lease = outer_lease(resource, write.token)?;
+        let token = match (&lease, write.token) {
+            (Some(lease), _) if lease.is_shared => Err(Failure::usage(format!(
+                "the lease on {resource} is shared, and allows only reads; lock it without \
+                 --shared to write"
+            ))),
+            (&Some(OuterLease { token, .. }), _) | (None, Some(token)) => connect::token(token),
+            (None, None) => Err(Failure::usage(
+                "no token given: pass --token with the token that `leasehold acquire` printed",
+            )),
+        }?;
         let mutations = mutation.map(|(mutation, version)| match version {
             Some(version) => mutation.expecting(version),
             None => mutation,
         });
-        let client = self.client()?;
+        let client = self.client(lease.as_ref())?;
         let WriteResult { mark, revision, .. } = client
             .write_with(resource, token, write.sequence, mutations.into_iter().collect())
             .await?;
@@ -512,9 +543,9 @@ impl Store<'_> {
     }
 
     async fn get(&self, args: &GetArgs) -> Result<Exit, Failure> {
-        let token = args.token.map(|token| token_for_read(&args.resource, token)).transpose()?;
-        let client = self.client()?;
-        let got = client.get(&args.resource, &args.key, token).await?;
+        let (client, token) = self.reader(&args.resource, args.token)?;
+        let got = client.get(&args.resource, &args.key, token).await;
+        let got = got.map_err(|error| read_failure(error, token))?;
         let default = || {
             let mut entry = Entry::default();
             (entry.key, entry.value) = (args.key.clone(), args.default.clone()?.into());
@@ -532,53 +563,50 @@ impl Store<'_> {
     }
 
     async fn list(&self, args: &ListArgs) -> Result<Exit, Failure> {
-        let token = args.token.map(|token| token_for_read(&args.resource, token)).transpose()?;
-        let client = self.client()?;
-        for entry in client.list(&args.resource, &args.prefix, token).await? {
+        let (client, token) = self.reader(&args.resource, args.token)?;
+        let entries = client.list(&args.resource, &args.prefix, token).await;
+        for entry in entries.map_err(|error| read_failure(error, token))? {
             self.common.output.show(&EntryOutput::from(entry))?;
         }
         Ok(Exit::Done)
     }
 }
 
-/// The token from `--token`. Without it, the token of the surrounding `leasehold lock`, but only if
-/// that command locks this resource. A larger token from another resource would lock out the real
-/// holder.
-fn token_for(resource: &str, given: Option<u64>) -> Result<FencingToken, Failure> {
-    let outer = OuterLease::from_environment();
-    let outer = outer.filter(|lease| given.is_none_or(|token| token == lease.token));
-    match (given, outer) {
-        (_, Some(lease)) if lease.resource == resource && lease.is_shared => {
+/// Explains why a read needs the permission to write.
+fn read_failure(error: leasehold_client::Error, token: Option<FencingToken>) -> Failure {
+    let advice = "; a read with a token needs `write`, because it shuts out earlier holders. To \
+                  read without the token of `leasehold lock`, run `env -u LEASEHOLD_TOKEN \
+                  leasehold data ...`";
+    with_advice(error, NOT_ALLOWED, if token.is_some() { advice } else { "" })
+}
+
+/// Appends `advice` to the message, if the error has this exit code.
+fn with_advice(error: impl Into<Failure>, code: u8, advice: &str) -> Failure {
+    let mut failure = error.into();
+    if failure.code == code {
+        failure.message += advice;
+    }
+    failure
+}
+
+/// The lease of the surrounding `leasehold lock` of `resource`, unless `--token` gives another
+/// token. The lease of another resource is never used, because its larger token would lock out the
+/// real holder.
+///
+/// # Errors
+/// The lease is for a slot, but `resource` names the whole resource.
+fn outer_lease(resource: &str, given: Option<u64>) -> Result<Option<OuterLease>, Failure> {
+    let mut leases = OuterLease::all().into_iter();
+    let is_for_it = |lease: &OuterLease| lease.fenced_as == resource || lease.resource == resource;
+    match leases.find(|lease| is_for_it(lease) && given.is_none_or(|token| token == lease.token)) {
+        Some(OuterLease { fenced_as, .. }) if fenced_as != resource => {
             Err(Failure::usage(format!(
-                "the lease on {resource} is shared, and allows only reads; lock it without \
-                 --shared to write"
+                "the lease is for one slot of {resource}; use the name {fenced_as} \
+             (LEASEHOLD_FENCED_AS)"
             )))
         }
-        (_, Some(lease)) if lease.fenced_as == resource => connect::token(lease.token),
-        (_, Some(lease)) if lease.resource == resource => Err(slot_token_error(&lease)),
-        (Some(value), _) => connect::token(value),
-        (None, _) => Err(Failure::usage(
-            "no token given: pass --token with the token that `leasehold acquire` printed",
-        )),
+        lease => Ok(lease),
     }
-}
-
-/// Checks the token of a read, which also raises the high-water mark. Rejects a slot's token if it
-/// is used with the name of the whole resource, because it would fence out slot holders with
-/// smaller tokens.
-fn token_for_read(resource: &str, given: u64) -> Result<FencingToken, Failure> {
-    match OuterLease::from_environment().filter(|lease| lease.token == given) {
-        Some(lease) if lease.resource == resource && lease.fenced_as != resource => {
-            Err(slot_token_error(&lease))
-        }
-        _ => connect::token(given),
-    }
-}
-
-fn slot_token_error(OuterLease { resource, fenced_as, .. }: &OuterLease) -> Failure {
-    Failure::usage(format!(
-        "the lease is for one slot of {resource}; use the name {fenced_as} (LEASEHOLD_FENCED_AS)"
-    ))
 }
 
 fn read_value(argument: &str) -> Result<Vec<u8>, Failure> {

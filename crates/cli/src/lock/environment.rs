@@ -4,25 +4,28 @@ use std::env::var;
 use std::process::Command;
 
 use leasehold_client::LeaseGuard;
-use leasehold_types::{LeaseKind, RequestId, resource_of_slot};
+use leasehold_types::{GrantProof, LeaseKind, RequestId, resource_of_slot};
 
-/// The variable that lists the lease of each enclosing `lock`, as `SESSION:REQUEST_ID:RESOURCE`.
-/// Tabs separate the items, because resource names cannot contain tabs.
+/// The variable that lists the lease of each enclosing `lock`, as
+/// `SESSION:REQUEST_ID:TOKEN:KIND:PROOF:FENCED_AS`. Tabs separate the items, because resource names
+/// cannot contain tabs.
 const ENCLOSING: &str = "LEASEHOLD_ENCLOSING";
 
 /// Sets or removes every lease variable, so that none is inherited from an outer `lock`.
 pub(crate) fn export(lease: &LeaseGuard, command: &mut Command) {
     let outer = var(ENCLOSING).map_or_else(|_| String::new(), |outer| outer + "\t");
-    let (request, resource) = (lease.request_id(), lease.resource());
+    let (session, request, token) = (own_session(), lease.request_id(), lease.token());
+    let proof = lease.proof().map_or_else(String::new, |it| it.to_string());
+    let (kind, fenced_as) = (lease.kind().name(), lease.fenced_as());
     command
-        .env(ENCLOSING, format!("{outer}{}:{request}:{resource}", own_session()))
+        .env(ENCLOSING, format!("{outer}{session}:{request}:{token}:{kind}:{proof}:{fenced_as}"))
         .env("LEASEHOLD_RESOURCE", lease.resource())
         .env("LEASEHOLD_TOKEN", lease.token().to_string())
         .env("LEASEHOLD_KIND", lease.kind().name())
         .env("LEASEHOLD_FENCED_AS", lease.fenced_as())
         .env("LEASEHOLD_REQUEST_ID", lease.request_id().to_string())
         .env("LEASEHOLD_CLUSTER_ID", lease.cluster_id())
-        .env("LEASEHOLD_PROOF", lease.proof().map_or_else(String::new, |it| it.to_string()))
+        .env("LEASEHOLD_PROOF", proof)
         .env_remove("LEASEHOLD_SLOT")
         .envs(lease.slot().map(|slot| ("LEASEHOLD_SLOT", slot.to_string())));
 }
@@ -36,15 +39,29 @@ pub(crate) struct EnclosingLease {
 
 /// The leases on `resource` of every enclosing `lock`.
 pub(crate) fn enclosing_leases(resource: &str) -> Vec<EnclosingLease> {
-    let parse = |item: &str| {
-        let (session, rest) = item.split_once(':')?;
-        let (request, _) = rest.split_once(':').filter(|(_, name)| *name == resource)?;
-        Some(EnclosingLease {
-            request: request.parse().ok()?,
-            outlasts_us: session == own_session(),
-        })
+    let own = enclosing().into_iter().filter(|(_, lease)| lease.resource == resource);
+    let convert = |(session, lease): (String, OuterLease)| {
+        Some(EnclosingLease { request: lease.request_id?, outlasts_us: session == own_session() })
     };
-    var(ENCLOSING).unwrap_or_default().split('\t').filter_map(parse).collect()
+    own.filter_map(convert).collect()
+}
+
+/// The session and the lease of every enclosing `lock`, the innermost first.
+fn enclosing() -> Vec<(String, OuterLease)> {
+    let parse = |item: &str| {
+        let fields = Vec::from_iter(item.splitn(6, ':'));
+        let [session, request, token, kind, proof, fenced_as] = fields[..] else { return None };
+        let lease = OuterLease {
+            resource: resource_of_slot(fenced_as).unwrap_or(fenced_as).to_owned(),
+            fenced_as: fenced_as.to_owned(),
+            token: token.parse().ok()?,
+            is_shared: kind == LeaseKind::Shared.name(),
+            request_id: request.parse().ok(),
+            proof: proof.parse().ok(),
+        };
+        Some((session.to_owned(), lease))
+    };
+    var(ENCLOSING).unwrap_or_default().rsplit('\t').filter_map(parse).collect()
 }
 
 /// The number of enclosing `lock` processes in this process's session.
@@ -64,9 +81,18 @@ pub(crate) struct OuterLease {
     pub(crate) token: u64,
     pub(crate) is_shared: bool,
     pub(crate) request_id: Option<RequestId>,
+    /// `None` for the lease in LEASEHOLD_TOKEN, whose proof is in LEASEHOLD_PROOF.
+    pub(crate) proof: Option<GrantProof>,
 }
 
 impl OuterLease {
+    /// The lease in LEASEHOLD_TOKEN, and then those of all enclosing `lock`s, the innermost first.
+    /// Empty without LEASEHOLD_TOKEN, so that unsetting it is enough to leave all leases behind.
+    pub(crate) fn all() -> Vec<Self> {
+        let Some(own) = Self::from_environment() else { return Vec::new() };
+        std::iter::once(own).chain(enclosing().into_iter().map(|(_, lease)| lease)).collect()
+    }
+
     /// Reads the lease from the environment. Only LEASEHOLD_RESOURCE and LEASEHOLD_TOKEN are
     /// required, because scripts set these two after `leasehold acquire`.
     pub(crate) fn from_environment() -> Option<Self> {
@@ -80,6 +106,7 @@ impl OuterLease {
             token,
             is_shared: own("LEASEHOLD_KIND").is_some_and(|kind| kind == LeaseKind::Shared.name()),
             request_id: own("LEASEHOLD_REQUEST_ID").and_then(|id| id.parse().ok()),
+            proof: None,
             fenced_as: fenced_as.unwrap_or_else(|| resource.clone()),
             resource,
         })
