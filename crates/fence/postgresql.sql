@@ -146,6 +146,31 @@ insert into leasehold.store default values on conflict do nothing;
 -- A store that has lost a table must not serve from a new, empty one.
 update leasehold.store set cluster_id = null where not current_setting('leasehold.is_complete')::boolean;
 
+-- Where these tables are. A restored dump, a copied database and `pg_upgrade` change `tables`. A promoted standby and a
+-- point-in-time recovery change `timeline`, which is 0 on a standby.
+create or replace view leasehold.location as
+  select server_id, concat_ws(' ', server_id, to_regclass('leasehold.mark')::oid, to_regclass('leasehold.value')::oid,
+                              to_regclass('leasehold.prefix_floor')::oid, to_regclass('leasehold.floor')::oid) as tables,
+         case when pg_is_in_recovery() then 0
+              else ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::bigint end as timeline
+    from (select system_identifier # (select oid::bigint from pg_database where datname = current_database()) as server_id
+            from pg_control_system()) as server;
+
+-- The location at which the store was bound. In any other location, the store is unbound, because the newest marks may be lost.
+-- `fence` does not check this. The table has no key, so that pg_repack leaves it alone.
+create table if not exists leasehold.binding (
+  tables text not null,
+  -- Only with `postgres.single`, because a failover to a synchronous standby loses nothing.
+  timeline bigint,
+  -- The row's own `xmin`. It differs after a restore of only the data.
+  written_by xid not null
+);
+do $$ begin
+  if (select relreplident from pg_class where oid = 'leasehold.binding'::regclass) <> 'f' then
+    alter table leasehold.binding replica identity full; -- Otherwise a publication of all tables would forbid changes.
+  end if;
+end $$;
+
 -- The smallest token that is accepted. A sequence, because all transactions see its newest value, whatever their isolation.
 create sequence if not exists leasehold.floor minvalue 0 start 0;
 
@@ -170,6 +195,7 @@ begin
   perform setval('leasehold.floor', greatest(last_value, (select max(token) + 1 from leasehold.mark),
                                              (select max(p.floor) from leasehold.prefix_floor as p))) from leasehold.floor;
   update leasehold.store set cluster_id = null;
+  delete from leasehold.binding;
   return null;
 end $$;
 
@@ -322,6 +348,10 @@ end $$;
 
 -- Refuses all tokens below this one, on every resource. Call it after each restore of the database, with a token that was
 -- acquired after the restore: the marks that were set after the backup are lost. It waits up to 10 seconds for open transactions.
+-- If a store on this database has noticed the restore and is unbound, `leasehold data adopt` does the same.
+--
+-- To correct a mistyped floor, run `leasehold data lower-floor`. Without a store, acquire a lease, and run
+-- `select setval('leasehold.floor', TOKEN)`. That is unsafe if the lease cluster was rolled back.
 create or replace function leasehold.raise_floor(token bigint) returns void
 language plpgsql set search_path = pg_catalog, pg_temp set lock_timeout = '10s' as $$
 begin
@@ -339,6 +369,16 @@ begin
                                               + (random() * (1::bigint << 44))::bigint;
   -- A restored dump contains the transaction id of another server. No prune runs now, because the update has locked its row.
   perform setval('leasehold.last_prune', pg_current_xact_id()::text::bigint);
+  -- Binds the store again, unless the token is obviously not new. The second update reads the `xmin` that the first has set,
+  -- which is the id of this block's subtransaction.
+  if raise_floor.token > (select coalesce(max(m.token), 0) from leasehold.mark as m) then
+    update leasehold.binding as b set tables = l.tables, timeline = case when b.timeline is not null then l.timeline end
+      from leasehold.location as l;
+    update leasehold.binding set written_by = xmin;
+  elsif exists (select from leasehold.binding) then
+    raise warning 'a high-water mark is not below token %, so a store that is unbound stays unbound', raise_floor.token
+      using hint = 'Use the token of a newly acquired lease, or run `leasehold data adopt`.';
+  end if;
 exception when lock_not_available then
   raise exception 'the floor was not raised, because a fenced transaction is still open'
     using errcode = 'lock_not_available', hint = 'End it (see pg_stat_activity), and call raise_floor again.';

@@ -31,7 +31,7 @@ groups:
         for: 1m
         labels: {service: leasehold, severity: page}
         annotations:
-          summary: "The store {{ $labels.instance }} has no data. Mount its volume, restore a backup, or run `leasehold data adopt`."
+          summary: "The store {{ $labels.instance }} is unbound. Mount its volume and restart it, restore a backup, or run `leasehold data adopt`."
           runbook: docs/alerts.md#storeunbound
 
       # The window is shorter than `for`, so that errors during a single failover do not fire the alert.

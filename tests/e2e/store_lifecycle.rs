@@ -4,6 +4,7 @@
 use std::fs;
 
 use futures_util::{StreamExt, stream};
+use leasehold_api::pb::store::v1::StatusRequest;
 
 use crate::harness::timing::{eventually, wait_for_status};
 use crate::harness::wire::{retry_until_definite, store_status, write};
@@ -155,4 +156,32 @@ async fn reset_mark_fails_if_the_mark_changes_while_it_acquires_the_lease() {
     let (reset, ()) = tokio::join!(reset, raise_mark);
     assert!(String::from_utf8_lossy(&reset.stderr).contains("MARK_CHANGED"), "{reset:?}");
     run(&cluster, 73, &fence(199)).await;
+}
+
+#[tokio::test]
+async fn no_command_binds_or_changes_one_of_two_unrelated_stores() {
+    let (mut first, mut second) = (Cluster::start(1).await, Cluster::start(1).await);
+    for cluster in [&mut first, &mut second] {
+        cluster.kill_store();
+        cluster.store().wipe().unwrap();
+        cluster.start_store();
+        cluster.wait_for_store().await;
+    }
+    let id = first.nodes[0].status().await.unwrap().cluster_id;
+    let stores = format!("--store={},{}", first.store_address(), second.store_address());
+    for line in [
+        format!("cluster init --single {}", first.address(0)),
+        format!("data adopt {id}"),
+        "data prune r".to_owned(),
+        "data lower-floor --mistyped".to_owned(),
+        "data backup -".to_owned(),
+    ] {
+        let output = first.cli(&Vec::from_iter(line.split(' ').chain([&*stores]))).await;
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && stderr.contains("same database"), "{line}: {stderr}");
+    }
+    for cluster in [first, second] {
+        let status = cluster.store_client().status(StatusRequest::default()).await.unwrap();
+        assert_eq!(status.get_ref().cluster_id, "");
+    }
 }

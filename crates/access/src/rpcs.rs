@@ -98,6 +98,7 @@ rpcs! {
         STORE_BACKUP = "Backup" Server(Admin);
         STORE_ADOPT = "Adopt" Server(Admin);
         STORE_RESET_MARK = "ResetMark" Server(Admin);
+        STORE_LOWER_FLOOR = "LowerFloor" Server(Admin);
         STORE_PRUNE = "Prune" Server(Admin);
     }
 }

@@ -34,4 +34,4 @@ pub use inspector::health::{Health, ServerHealth};
 pub use inspector::history::{ClaimRecord, History, HistoryQuery, rounded, utc};
 pub use membership::ClusterMembers;
 pub use node::{Member, NodeReport, Role};
-pub use store::{Adoption, MarkReset, OldestLease, PruneResult};
+pub use store::{Adoption, LoweredFloor, MarkReset, OldestLease, PruneResult};

@@ -3,8 +3,10 @@
 use leasehold_api::pb::admin::v1::{NodeInfoRequest, NodeInfoResponse};
 use leasehold_api::pb::store::v1 as pb;
 use leasehold_api::pb::store::v1::store_admin_service_client::StoreAdminServiceClient;
-use leasehold_client::internal::{call_store, next_page, store_with_cluster_id};
-use leasehold_client::{Listing, StoreClient, StoreStatus};
+use leasehold_client::internal::{
+    call_store, check_one_database, next_page, store_with_cluster_id,
+};
+use leasehold_client::{Error as RequestError, Listing, StoreClient, StoreStatus};
 use leasehold_net::Channel;
 use leasehold_types::{ClaimAnswer, Standing, StoreRefusal, check_prune_prefix, resource_of_slot};
 use serde::Serialize;
@@ -35,6 +37,21 @@ pub struct Adoption {
     /// Whether the store refuses leases that this cluster has granted.
     #[serde(skip)]
     pub refuses_holders: bool,
+    /// Whether the store was unbound although it has data, because its database was restored.
+    #[serde(skip)]
+    pub was_restored: bool,
+    /// Whether the store was already bound to this cluster. It then refuses no further tokens.
+    #[serde(skip)]
+    pub was_bound: bool,
+}
+
+/// The result of [`Admin::lower_floor`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct LoweredFloor {
+    /// The highest floor before, of the store or of a prefix.
+    pub from: u64,
+    /// The highest floor now. The same as `from` if no floor was above the cluster's next token.
+    pub floor: u64,
 }
 
 /// The result of [`Admin::prune`].
@@ -103,8 +120,15 @@ impl Admin {
             .await
     }
 
-    /// Binds the store to the cluster at the endpoints, which must have this id.
-    pub async fn adopt(&self, store: &StoreClient, cluster_id: &str) -> Result<Adoption, Error> {
+    /// Binds the store to the cluster at the endpoints, which must have this id. With
+    /// `is_mistyped`, the operator confirms that the store's tokens above the cluster's are
+    /// mistakes. They stay in the store.
+    pub async fn adopt(
+        &self,
+        store: &StoreClient,
+        cluster_id: &str,
+        is_mistyped: bool,
+    ) -> Result<Adoption, Error> {
         // The configured id may still be that of the lost cluster.
         let admin = self.with_endpoints(&self.config.endpoints, "").pinned_to_cluster().await?;
         let found = &admin.config.cluster_id;
@@ -114,19 +138,20 @@ impl Admin {
                  id and the endpoints of the cluster to bind the store to"
             )));
         }
+        check_one_database(store).await?;
         // Read the store first, so that the next token is above every token that the store has seen
         // or lost.
         let status = store.status().await?;
         let next_token = admin.backup().await?.next_token;
         let (first_token, highest) =
             (admin.any_node_info().await?.first_token, status.last_known_token());
-        if highest >= next_token {
+        if highest >= next_token && !is_mistyped {
             return Err(Error::Usage(format!(
                 "the store has seen token {highest}, so it would refuse the next token of cluster \
                  {cluster_id} ({next_token}). Create a new cluster with `--above {highest}`. If \
                  the cluster was rolled back to a disk snapshot, create the new one with \
-                 `leasehold cluster restore`. If token {highest} was never granted, run `leasehold \
-                 data reset-mark` instead"
+                 `leasehold cluster restore`. If no cluster has issued token {highest}, pass \
+                 --mistyped, and then follow `leasehold status`"
             )));
         }
         // An empty store may replace a lost store whose high-water marks are unknown.
@@ -140,6 +165,8 @@ impl Admin {
             cluster_id: cluster_id.to_owned(),
             floor: floor.max(status.floor),
             refuses_holders,
+            was_restored: status.cluster_id.is_empty() && !is_empty,
+            was_bound: status.cluster_id == cluster_id,
         })
     }
 
@@ -148,6 +175,7 @@ impl Admin {
     /// accepted.
     pub async fn prune(&self, store: &StoreClient, prefix: &str) -> Result<PruneResult, Error> {
         check_prune_prefix(prefix)?;
+        check_one_database(store).await?;
         let admin = self.pinned_to_cluster().await?;
         let Listing { resources, next_token, .. } = admin.client()?.list(prefix).await?;
         // The first lease of a resource is its oldest, and has its smallest token.
@@ -181,6 +209,52 @@ impl Admin {
                 return Ok(result);
             }
             progress.report(format!("{} marks deleted, {} kept", result.deleted, result.kept));
+        }
+    }
+
+    /// Lowers each floor above the cluster's next token to that token. That needs `is_mistyped`, the
+    /// operator's confirmation, because such a floor is right if the cluster was rolled back.
+    pub async fn lower_floor(
+        &self,
+        store: &StoreClient,
+        is_mistyped: bool,
+    ) -> Result<LoweredFloor, Error> {
+        check_one_database(store).await?;
+        let admin = self.pinned_to_cluster().await?;
+        admin.check_cluster_of(store).await?;
+        let mut first = None;
+        loop {
+            // Read the store first, as `LowerFloorRequest` requires.
+            let StoreStatus { floor, highest_prefix_floor, mark_resets, database_id, .. } =
+                store.status().await?;
+            let (from, token) = (floor.max(highest_prefix_floor), admin.backup().await?.next_token);
+            let before = *first.get_or_insert(from);
+            if from <= token {
+                return Ok(LoweredFloor { from: before, floor: from });
+            }
+            if !is_mistyped {
+                return Err(Error::Usage(format!(
+                    "the floor {from} is above the cluster's next token, {token}. If the cluster \
+                     was rolled back or replaced, the floor is right, and lowering it would let \
+                     stale writes in: run `leasehold cluster restore` with `--above {from}`. If \
+                     the floor is a mistake, pass --mistyped"
+                )));
+            }
+            let cluster_id = admin.config.cluster_id.clone();
+            let request =
+                pb::LowerFloorRequest { from, token, mark_resets, cluster_id, database_id };
+            let lower =
+                call_any_store(
+                    store,
+                    request,
+                    |mut to, it| async move { to.lower_floor(it).await },
+                );
+            match lower.await {
+                // The retry of an applied request is refused too, so read the floors again.
+                Ok(_)
+                | Err(Error::Request(RequestError::Store(StoreRefusal::FloorChanged { .. }))) => {}
+                Err(error) => return Err(error),
+            }
         }
     }
 

@@ -70,3 +70,8 @@ pub fn store_with_cluster_id(store: &StoreClient, cluster_id: ClusterId) -> Stor
 pub fn discard(lease: &LeaseGuard) -> impl Future<Output = Result<(), Error>> + use<> {
     lease.send_end(true)
 }
+
+/// Fails with `WRONG_DATABASE` if the client's stores do not all use the same database.
+pub async fn check_one_database(store: &StoreClient) -> Result<(), Error> {
+    store.database_id().await.map(drop)
+}

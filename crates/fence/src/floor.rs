@@ -15,8 +15,8 @@ use crate::Stale;
 /// token issued before the restore, and check it before the mark. A mark below the floor can be
 /// deleted, because the floor already refuses every token that this mark would refuse.
 ///
-/// Like a mark, the floor never decreases, and it must be durable before any response depends on
-/// it.
+/// Like a mark, the floor never decreases unless an operator corrects a mistake. It must be durable
+/// before any response depends on it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Floor(u64);
 

@@ -40,7 +40,7 @@ mod tests;
 pub use backup_file::{HEAD as BACKUP_HEAD, encode_backup_part};
 pub use config::{Config, EngineConfig};
 pub use engine::redb::open_error::OpenError;
-pub use engine::redb::restore::RestoreError;
+pub use engine::redb::restore::{RestoreError, RestoreOptions};
 pub use engine::{Counters, PostgresConfig};
 pub use execution::Execution;
 pub use fault::StorageFault;

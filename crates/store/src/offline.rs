@@ -3,12 +3,10 @@
 use std::io::Read;
 use std::path::Path;
 
-use leasehold_types::{ClusterId, FencingToken};
-
 use crate::config::{Config, EngineConfig};
 use crate::engine::Counters;
 use crate::engine::redb::open_error::OpenError;
-use crate::engine::redb::restore::{RestoreError, restore_directory};
+use crate::engine::redb::restore::{RestoreError, RestoreOptions, restore_directory};
 use crate::engine::redb::verify::verify_directory;
 
 /// Reads and checks the whole database: the checksum of every page, every row, and the invariants
@@ -22,16 +20,13 @@ pub fn verify(config: &Config) -> Result<Counters, OpenError> {
     verify_directory(directory(config)?)
 }
 
-/// Creates a store with all values of the backup. The store refuses all tokens below `floor`, which
-/// must be above every token issued so far. It belongs to `cluster_id`, or else to the cluster of
-/// the backup. Returns the number of keys.
+/// Creates a store with all values of the backup. Returns the number of keys.
 pub fn restore(
     config: &Config,
     backup: &mut dyn Read,
-    floor: FencingToken,
-    cluster_id: Option<&ClusterId>,
+    options: RestoreOptions<'_>,
 ) -> Result<u64, RestoreError> {
-    restore_directory(directory(config)?, &config.redb_options(), backup, floor, cluster_id)
+    restore_directory(directory(config)?, &config.redb_options(), backup, options)
 }
 
 fn directory(config: &Config) -> Result<&Path, OpenError> {

@@ -4,6 +4,7 @@ use std::future::ready;
 use std::sync::Arc;
 
 use leasehold_api::Problem;
+use leasehold_fence::Floor;
 use leasehold_types::{
     BadField, CheckedStoreList, CheckedWrite, ClusterId, Fault, FencingToken, Source,
 };
@@ -28,6 +29,8 @@ pub struct Store {
     pub(crate) execution: Execution,
     /// The `cluster_id` setting.
     configured: Option<ClusterId>,
+    /// The `floor` setting.
+    configured_floor: Floor,
 }
 
 impl Store {
@@ -60,6 +63,7 @@ impl Store {
             health,
             execution,
             configured: config.cluster_id.clone(),
+            configured_floor: config.floor,
         })
     }
 
@@ -75,6 +79,7 @@ impl Store {
             health,
             execution: Execution::Threads,
             configured: config.cluster_id.clone(),
+            configured_floor: config.floor,
         })
     }
 
@@ -85,7 +90,8 @@ impl Store {
     }
 
     /// Applies a request. An unbound store binds only to the configured cluster, because any other
-    /// binding would make its next start fail.
+    /// binding would make its next start fail. No floor is lowered below the configured one,
+    /// because the next start would raise it again.
     pub(crate) async fn apply(
         &self,
         source: Source,
@@ -97,6 +103,12 @@ impl Store {
         {
             let allowed = format!("{configured}, unless you change it in the config of the store");
             return Err(BadField::new("cluster_id", cluster_id.to_string(), allowed).into());
+        }
+        if let Request::LowerFloor(lower) = &request
+            && self.configured_floor.admit(lower.to).is_err()
+        {
+            let allowed = "0; correct this setting in the store's config, and restart the store";
+            return Err(BadField::new("floor", self.configured_floor.to_string(), allowed).into());
         }
         self.engine.apply(source, request).await
     }

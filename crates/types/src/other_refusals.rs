@@ -7,9 +7,10 @@ use crate::limit_reached::LimitReached;
 use crate::table::{NEVER, SOON, table};
 
 /// The advice for an unbound store. Append the command that binds the store.
-pub const UNBOUND_REMEDY: &str = "mount its volume, or restore a backup (`leasehold data \
-    restore`; in PostgreSQL, its own tools and then `leasehold.raise_floor`). If it has no data to \
-    recover, run";
+///
+/// A restart is needed, because a process in its own mount namespace does not see a later mount.
+pub const UNBOUND_REMEDY: &str = "mount its volume and restart it, or restore a backup (`leasehold \
+    data restore`). If it has no data to recover, or its PostgreSQL was restored or upgraded, run";
 
 table! {
     /// Refusals of the fenced store. No data was changed. The high-water mark, the highest (token,
@@ -66,8 +67,8 @@ table! {
         } => "BELOW_FLOOR", FailedPrecondition, STALE, NOT_APPLIED, NEVER;
         /// The store is new or has lost its data, so it belongs to no cluster and serves nothing.
         ///
-        /// Mount its volume, or restore a backup. If it has no data to recover, run `leasehold data
-        /// adopt`.
+        /// Mount its volume and restart it, or restore a backup. If it has no data to recover, or
+        /// its PostgreSQL was restored or upgraded, run `leasehold data adopt`.
         #[error("this store is unbound: it is new, or has lost its data; {UNBOUND_REMEDY} \
                  `leasehold data adopt` with the id of the cluster")]
         Unbound
@@ -134,11 +135,19 @@ table! {
             /// The largest sequence seen under that token.
             mark_sequence: u64,
         } => "MARK_CHANGED", Aborted, OTHER, NOT_APPLIED, NEVER;
+        /// A concurrent call has changed the floor that was to be lowered.
+        ///
+        /// Run `leasehold data lower-floor` again.
+        #[error("the highest floor has changed to {floor}, or was lowered meanwhile; retry")]
+        FloorChanged {
+            /// The highest floor of the store and of its prefixes.
+            floor: u64,
+        } => "FLOOR_CHANGED", Aborted, OTHER, NOT_APPLIED, NEVER;
         /// The store tracks too many resource names, in total or for this client.
         ///
         /// Run `leasehold data prune`, or raise the named limit.
         #[error("{reached}; run `leasehold data prune PREFIX` to delete the marks of resources \
-                 without data, or raise the limit in the config of the store")]
+                 without data, or raise the limit in the config of the store and restart it")]
         TooManyResources {
             /// The limit, which is the setting `resources_max` of the store.
             reached: LimitReached,
@@ -148,7 +157,7 @@ table! {
         /// Delete data, or raise `bytes_per_client_max`.
         #[error(
             "the data of {resource:?} counts against the quota of the client that created it, and \
-             {reached}; delete some data, or raise the limit"
+             {reached}; delete some data, or raise the limit and restart the store"
         )]
         TooManyBytes {
             /// The resource.

@@ -89,7 +89,7 @@ tests:
         exp_alerts:
           - exp_labels: {service: leasehold, severity: page, instance: host-1}
             exp_annotations:
-              summary: The store host-1 has no data. Mount its volume, restore a backup, or run `leasehold data adopt`.
+              summary: The store host-1 is unbound. Mount its volume and restart it, restore a backup, or run `leasehold data adopt`.
               runbook: docs/alerts.md#storeunbound
 
   - name: Faults fires for a failing store beside busy nodes, and not for refusals, one failover or an idle cluster

@@ -18,8 +18,8 @@ import psycopg
 import pytest
 
 from conformance.smoke import channel, store_pb, store_rpc
-from servers import PGBOUNCER, Server, add_standby, bin_directory, fence, install, pooler, refused, slow_link
-from stores import Replica, append, log_of, reason, replicas
+from servers import PGBOUNCER, Server, add_standby, bin_directory, fence, install, pooler, refused, slow_link, start_pair, start_primary
+from stores import Replica, append, bind, log_of, reason, replicas
 from testkit import LEASEHOLD, ROOT, TIMEOUT, Client, attempt, free_port, run, wait_for
 
 SUCCESSOR = 1 << 40
@@ -343,18 +343,141 @@ def test_stale_tokens_are_refused_even_after_high_water_marks_are_lost(primary, 
             client.run("data", "adopt", cluster_id)
 
 
-def test_the_store_stops_serving_and_suggests_a_fix_if_its_tables_are_replaced(directory, primary, standby, cluster):
-    dump = run(bin_directory() / "pg_dump", "--clean", primary.url())
-    status = lambda store: store.Status(store_pb.StatusRequest(), timeout=TIMEOUT)
-    calls = [lambda store: append(store, "restored", 1 << 62, 0, "x"), lambda store: log_of(store, "restored"), status]
-    # Each call has its own store, because the first failure closes a connection from before the restore.
-    with replicas(directory, *len(calls) * [primary.url("store")]) as stores:
-        [call(store.stub()) for call, store in zip(calls, stores)]
-        run(bin_directory() / "psql", "-q", primary.url(), input=dump)
-        assert [reason(lambda: call(store.stub())) for call, store in zip(calls, stores)] == len(calls) * ["DATABASE"]
-        wait_for_error("raise_floor", Client(cluster.endpoints, stores[0].address()), "data", "get", "restored", "log")
+def restore_dump(*options, before=""):
+    def back_up(server):
+        dump = run(bin_directory() / "pg_dump", *options, server.url())
+        return lambda: run(bin_directory() / "psql", "-q", "--set=ON_ERROR_STOP=1", server.url(), input=before + dump)
+
+    return back_up
+
+
+def promote_copy(server):
+    """As an asynchronous failover or a point-in-time recovery does."""
+    copy = server.directory / "copy"
+    server.run("pg_basebackup", "-h", server.directory, "-p", server.port, "-U", "postgres", "-D", copy, "-c", "fast", "--no-sync")
+
+    def promote():
+        server.stop()
+        server.data = copy
+        (copy / "recovery.signal").touch()
+        server.start("restore_command=false")
+        wait_for(lambda: server.sql("select pg_is_in_recovery()") == [(False,)], "the promotion")
+
+    return promote
+
+
+def move_to_new_server(server):
+    restore = restore_dump()(server)
+
+    def move():
+        server.stop()
+        server.data = server.directory / "new"
+        server.create().start().sql("create role store login")
+        restore()
+
+    return move
+
+
+TRUNCATE_ALL = "truncate leasehold.mark, leasehold.value, leasehold.prefix_floor, leasehold.store, leasehold.binding;"
+RESTORES = {
+    "dump": restore_dump("--clean"),
+    "only the data": restore_dump("--data-only", "--disable-triggers", before=TRUNCATE_ALL),
+    "only the marks": restore_dump("--clean", "--table=leasehold.mark"),
+    "promoted copy": promote_copy,
+    "new server": move_to_new_server,
+}
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("how", RESTORES)
+def test_a_store_is_unbound_after_its_database_went_back(directory, cluster, cluster_id, how, restarts):
+    server, resource = start_primary(directory), f"restored/{how}/{restarts}"
+    start = lambda: Replica(directory, server.url("store"), "postgres.single = true")
+    replica = start()
+    client = lambda: Client(cluster.endpoints, bind(replica.address(), cluster_id))
+    old = int(client().run("acquire", resource))
+    append(replica.stub(), resource, old, 1, "old")
+    client().run("data", "prune", "other/")
+    restore = RESTORES[how](server)
+    # Maintenance is no restore.
+    server.sql("vacuum (full, freeze)", "reindex schema leasehold")
+    install(server.url())
+    client().run("release", resource, "--token", old)
+    new = int(client().run("acquire", resource))
+    lost = append(replica.stub(), resource, new, 1, ", lost").revision
+
+    if restarts:
+        replica.terminate()
+        replica.finish()
+    restore()
+    replica = start() if restarts else replica
+    store, operator = replica.stub(), Client(cluster.endpoints, replica.address())
+    late = lambda: reason(lambda: append(store, resource, old, 2, ", late"))
+    wait_for(lambda: late() == "UNBOUND", "an unbound store")
+    assert reason(lambda: log_of(store, resource, token=old)) == "UNBOUND"
+    wait_for_error("unbound", operator, "data", "prune", "other/")
+
+    operator.run("data", "adopt", cluster_id)
+    assert late() == "BELOW_FLOOR"
+    operator.run("release", resource, "--token", new)
+    assert append(store, resource, int(operator.run("acquire", resource)), 1, ", new").revision > lost
+    assert log_of(store, resource) == ("old, lost, new" if how == "only the marks" else "old, new")
+    assert server.sql("select last_value < pg_current_xact_id()::text::bigint from leasehold.last_prune") == [(True,)]
+
+
+def test_a_store_that_finds_an_older_timeline_does_not_advise_a_restart_alone(directory, cluster):
+    server = start_primary(directory)
+    original = server.data
+    with replicas(directory, server.url("store"), settings=["postgres.single = true"]) as [replica]:
+        read = Client(cluster.endpoints, replica.address()), "data", "get", "r", "log"
+        promote_copy(server)()
+        wait_for_error("unbound", *read)
+        server.stop()
+        server.data = original
+        server.start()
+        wait_for_error("first run `select leasehold.raise_floor(TOKEN)`", *read)
+
+
+def test_raise_floor_binds_a_restored_store_only_with_a_new_token(directory, primary, standby):
+    with replicas(directory, primary.url("store")) as [replica]:
+        store = replica.stub()
+        append(store, "restored", 5, 1, "x")
+        restore_dump("--clean")(primary)()
+        for token, expected in [(5, "UNBOUND"), (6, "BELOW_FLOOR")]:
+            primary.sql(f"select leasehold.raise_floor({token})")
+            assert reason(lambda: append(store, "restored", 5, 2, "x")) == expected
     primary.sql("truncate leasehold.mark, leasehold.value, leasehold.prefix_floor, leasehold.store")
     assert "install-sql" in Replica(directory, primary.url("store")).refusal()
+
+
+def test_a_change_of_the_setting_single_decides_whether_a_promotion_unbinds_the_store(directory):
+    primary, standby = start_pair(directory)
+    timeline = lambda server: server.sql("select timeline from leasehold.binding")[0][0]
+    for single, expected in [("true", 1), ("false", None)]:
+        with replicas(directory, primary.url("store"), settings=[f"postgres.single = {single}"]):
+            assert timeline(primary) == expected
+    # After a failover, no standby is left, so the operator sets `single`.
+    primary.stop()
+    standby.run("pg_ctl", "-D", standby.data, "-w", "promote")
+    with replicas(directory, standby.url("store"), settings=["postgres.single = true"], cluster_id=None) as [replica]:
+        assert append(replica.stub(), "r", 5, 1, "x") and timeline(standby) == 2
+
+
+def test_an_operator_repairs_mistyped_floors_and_marks_even_after_a_restore(directory, cluster, cluster_id):
+    server, huge = start_primary(directory), 1 << 62
+    with replicas(directory, server.url("store"), settings=["postgres.single = true"], cluster_id=cluster_id) as [replica]:
+        store, client = replica.stub(), Client(cluster.endpoints, replica.address())
+        old = int(client.run("acquire", "mistyped/old"))
+        append(store, "mistyped/mark", huge, 1, "kept")
+        server.sql(f"select leasehold.raise_floor({huge + 1})", f"insert into leasehold.prefix_floor values ('mistyped/', {huge + 2})")
+        restore_dump("--clean")(server)()
+        wait_for_error("--mistyped", client, "data", "adopt", cluster_id)
+        client.run("data", "adopt", cluster_id, "--mistyped")
+        wait_for_error("--mistyped", client, "data", "lower-floor")
+        assert client.rows("data", "lower-floor", "--mistyped")[0]["from"] == huge + 2
+        client.run("data", "reset-mark", "mistyped/mark")
+        assert reason(lambda: append(store, "mistyped/old", old, 1, "late")) == "BELOW_FLOOR"
+        assert log_of(store, "mistyped/mark", token=int(client.run("acquire", "mistyped/mark"))) == "kept"
 
 
 def test_two_stores_on_one_database_share_their_state(stores):

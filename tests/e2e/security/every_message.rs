@@ -190,7 +190,7 @@ fn table(leases: &Leases) -> Vec<Case> {
     for method in ["NodeInfo", "Init", "ChangeMembers", "Readdress", "Configure", "Backup"] {
         row(operators, method, Vec::new(), Admin);
     }
-    for method in ["Backup", "Adopt", "ResetMark", "Prune"] {
+    for method in ["Backup", "Adopt", "ResetMark", "LowerFloor", "Prune"] {
         row("leasehold.store.v1.StoreAdminService", method, Vec::new(), Admin);
     }
     let of_both = rows.iter().filter(|row| row.method.starts_with(diagnostics));

@@ -254,7 +254,7 @@ pub struct StatusResponse {
     /// The store refuses all tokens below this one. 0 if there is no floor.
     #[prost(uint64, tag = "3")]
     pub floor: u64,
-    /// The number of writes accepted so far, on all resources. With PostgreSQL, it jumps after Prune and `leasehold.raise_floor`.
+    /// The number of writes accepted so far, on all resources. With PostgreSQL, it jumps after Prune and after a restore.
     #[prost(uint64, tag = "4")]
     pub revision: u64,
     /// Number of resources that have a mark.
@@ -275,7 +275,7 @@ pub struct StatusResponse {
     /// Whether the store accepts connections without TLS from other machines.
     #[prost(bool, tag = "10")]
     pub accepts_plain_text: bool,
-    /// How many marks were reset since the store was created.
+    /// How many marks were reset and floors were lowered since the store was created.
     #[prost(uint64, tag = "11")]
     pub mark_resets: u64,
     /// A random number that identifies the database behind the store.
@@ -331,6 +331,27 @@ pub struct ResetMarkRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ResetMarkResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LowerFloorRequest {
+    /// The larger of `floor` and `highest_prefix_floor` in StatusResponse. Only the floors with exactly this value are lowered,
+    /// because a prune may have set others since. Repeat the procedure if several floors are too high.
+    #[prost(uint64, tag = "1")]
+    pub from: u64,
+    /// The cluster's next token. It must have been read after the store's status.
+    #[prost(uint64, tag = "2")]
+    pub token: u64,
+    /// `StatusResponse.mark_resets`, as in ResetMarkRequest.
+    #[prost(uint64, tag = "3")]
+    pub mark_resets: u64,
+    /// The cluster whose next token this is.
+    #[prost(string, tag = "4")]
+    pub cluster_id: ::prost::alloc::string::String,
+    /// `StatusResponse.database_id`, as in AdoptRequest.
+    #[prost(fixed64, tag = "5")]
+    pub database_id: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LowerFloorResponse {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BackupRequest {}
 /// A part of a backup. It contains no high-water marks, because they would be stale by the time of a restore. A restore sets a
@@ -1131,7 +1152,7 @@ pub mod store_admin_service_client {
             self.inner.server_streaming(req, path, codec).await
         }
         /// Binds the store to a lease cluster. Use it for an unbound store, or if the store's cluster is permanently lost. From then on,
-        /// the store accepts only this cluster's id and tokens. The call is idempotent.
+        /// the store accepts only this cluster's id and tokens. The data stays. The call is idempotent.
         pub async fn adopt(
             &mut self,
             request: impl tonic::IntoRequest<super::AdoptRequest>,
@@ -1182,6 +1203,36 @@ pub mod store_admin_service_client {
             req.extensions_mut()
                 .insert(
                     GrpcMethod::new("leasehold.store.v1.StoreAdminService", "ResetMark"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lowers a mistyped floor, of the store or of prefixes, to the cluster's next token. That is unsafe if the floor is right
+        /// and the cluster was rolled back.
+        ///
+        /// Errors: FLOOR_CHANGED, and BAD_FIELD if the store's setting `floor` is above `token`.
+        pub async fn lower_floor(
+            &mut self,
+            request: impl tonic::IntoRequest<super::LowerFloorRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::LowerFloorResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::PlainCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/leasehold.store.v1.StoreAdminService/LowerFloor",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("leasehold.store.v1.StoreAdminService", "LowerFloor"),
                 );
             self.inner.unary(req, path, codec).await
         }
@@ -1238,7 +1289,7 @@ pub mod store_admin_service_server {
             request: tonic::Request<super::BackupRequest>,
         ) -> std::result::Result<tonic::Response<Self::BackupStream>, tonic::Status>;
         /// Binds the store to a lease cluster. Use it for an unbound store, or if the store's cluster is permanently lost. From then on,
-        /// the store accepts only this cluster's id and tokens. The call is idempotent.
+        /// the store accepts only this cluster's id and tokens. The data stays. The call is idempotent.
         async fn adopt(
             &self,
             request: tonic::Request<super::AdoptRequest>,
@@ -1252,6 +1303,17 @@ pub mod store_admin_service_server {
             request: tonic::Request<super::ResetMarkRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ResetMarkResponse>,
+            tonic::Status,
+        >;
+        /// Lowers a mistyped floor, of the store or of prefixes, to the cluster's next token. That is unsafe if the floor is right
+        /// and the cluster was rolled back.
+        ///
+        /// Errors: FLOOR_CHANGED, and BAD_FIELD if the store's setting `floor` is above `token`.
+        async fn lower_floor(
+            &self,
+            request: tonic::Request<super::LowerFloorRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::LowerFloorResponse>,
             tonic::Status,
         >;
         /// Raises the floor of a prefix, and then deletes the marks below it, for resources without data. One call examines up to 1,000
@@ -1458,6 +1520,51 @@ pub mod store_admin_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ResetMarkSvc(inner);
+                        let codec = crate::PlainCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/leasehold.store.v1.StoreAdminService/LowerFloor" => {
+                    #[allow(non_camel_case_types)]
+                    struct LowerFloorSvc<T: StoreAdminService>(pub Arc<T>);
+                    impl<
+                        T: StoreAdminService,
+                    > tonic::server::UnaryService<super::LowerFloorRequest>
+                    for LowerFloorSvc<T> {
+                        type Response = super::LowerFloorResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::LowerFloorRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as StoreAdminService>::lower_floor(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = LowerFloorSvc(inner);
                         let codec = crate::PlainCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -238,6 +238,7 @@ pub(crate) async fn run(common: &Common, args: &ClusterArgs) -> Result<Exit, Fai
             let stores =
                 try_join_all(common.store.iter().map(|it| NewStore::fetch_status(common, it)))
                     .await?;
+            NewStore::check_one_database(&stores)?;
             if after.grace_period.is_none() {
                 options.earlier_leases = stores.iter().find_map(NewStore::earlier_leases);
             }
@@ -338,6 +339,23 @@ impl<'a> NewStore<'a> {
             }
         };
         Ok(Self { address, client: client.clone(), status: status.map_err(Error::from) })
+    }
+
+    /// Fails if two of the stores that have responded use different databases.
+    fn check_one_database(stores: &[Self]) -> Result<(), Failure> {
+        let mut known = stores.iter().filter_map(|it| Some((it.address, it.status.as_ref().ok()?)));
+        let Some((first, status)) = known.next() else { return Ok(()) };
+        let Some((other, _)) = known.find(|(_, it)| it.database_id != status.database_id) else {
+            return Ok(());
+        };
+        Err(Failure {
+            message: format!(
+                "the stores {first} and {other} do not have the same database, so one could accept \
+                 a token that the other has refused; nothing was changed. Pass only one of them in \
+                 --store, or keep the data of both in one PostgreSQL database"
+            ),
+            ..Error::from(StoreRefusal::WrongDatabase).into()
+        })
     }
 
     /// Returns a message if the store has seen a token, which shows that an earlier cluster

@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::atomic::Ordering;
 
-use leasehold_admin::{Adoption, MarkReset, OldestLease, PruneResult};
-use leasehold_client::internal::address_of_store;
+use leasehold_admin::{Adoption, LoweredFloor, MarkReset, OldestLease, PruneResult};
+use leasehold_client::internal::{address_of_store, check_one_database};
 use leasehold_client::{Entry, Mutation, StoreClient, StoreStatus, WriteResult};
-use leasehold_store::{BACKUP_HEAD, Config, encode_backup_part};
+use leasehold_store::{BACKUP_HEAD, Config, RestoreOptions, encode_backup_part};
 use leasehold_types::{ClusterId, FencingToken, GrantProof};
 use serde::Serialize;
 
@@ -16,12 +16,17 @@ use super::daemon::ConfigArgs;
 use crate::backup::{BackupKind, Input, Output, TargetArgs};
 use crate::common::Common;
 use crate::connect;
-use crate::exit::{Exit, Failure, NOT_ALLOWED, OTHER};
+use crate::exit::{Exit, Failure, NOT_ACQUIRED, NOT_ALLOWED, OTHER};
 use crate::lock::environment::OuterLease;
 use crate::output::{Format, Show, print_bytes, say};
 
 const HOLDERS_ARE_REFUSED: &str = "leasehold: the store refuses all existing leases: holders must \
-    acquire again; for shared leases, all readers of the resource must release first";
+    acquire again. Programs under `lock` or `elect`, and shared leases, may need `leasehold \
+    revoke`: `leasehold status` names each lease that the store has refused";
+const UNNOTICED_RESTORE: &str = "leasehold: this run has changed nothing. If the store's database or \
+    volume was restored, the store has not noticed that, and accepts stale tokens. In that case, \
+    acquire a lease, and pass its token to `select leasehold.raise_floor(TOKEN)` in PostgreSQL. \
+    Without PostgreSQL, set it as `floor` in the store's config, and restart the store";
 
 /// Read and write the fenced store
 ///
@@ -37,14 +42,16 @@ const HOLDERS_ARE_REFUSED: &str = "leasehold: the store refuses all existing lea
 Examples:
   leasehold data put jobs/nightly status running --token \"$token\"
   tar c . | leasehold data put backups/home latest - --token \"$token\"
-  leasehold data get jobs/nightly status
+  leasehold data get jobs/nightly status --token \"$token\"
+  leasehold data get jobs/nightly status              # only to look, without a lease
   leasehold data list jobs/nightly
   leasehold data fence jobs/nightly --token \"$token\"
   leasehold data backup store.backup
   leasehold data restore store.backup --config /etc/leasehold/store.toml
-  leasehold data adopt prod-7f3c9a12e04b55d1          # binds a new store, or after a restore
+  leasehold data adopt prod-7f3c9a12e04b55d1          # binds an unbound store
   leasehold data prune orders/                        # regularly, with one resource per order
   leasehold data reset-mark jobs/nightly              # after a forged token
+  leasehold data lower-floor --mistyped               # after a mistyped floor
   leasehold data install-sql postgresql://admin@db.corp/orders")]
 pub(crate) struct DataArgs {
     /// Proof that the token was granted, as `acquire --output json` prints it; some stores need it
@@ -111,20 +118,26 @@ Examples:
         file: PathBuf,
         #[command(flatten)]
         config: ConfigArgs,
-        /// The smallest token that the store accepts. If given, the store is bound to --cluster-id
-        /// or the cluster of the backup [default: the next token of the cluster in --endpoints]
+        /// The smallest token that the store accepts. It must be above all tokens that the cluster
+        /// has issued, also after the backup. If given, the store is bound to --cluster-id or the
+        /// cluster of the backup [default: the next token of the cluster in --endpoints]
         #[arg(long, value_name = "TOKEN")]
         floor: Option<u64>,
+        #[command(flatten)]
+        confirmation: Mistyped,
     },
-    /// Bind a new store, or one whose cluster is lost, to the cluster in --endpoints
+    /// Bind an unbound store, or one whose cluster is lost, to the cluster in --endpoints
     ///
-    /// If a store has lost its data, mount its volume or restore a backup instead. An empty store
-    /// refuses all tokens that were issued before now: holders must acquire again. Shared leases
-    /// get a new token only after all shared leases of their resource have ended. A store of a lost
-    /// cluster refuses all tokens of that cluster. JSON: cluster_id, floor
+    /// If a store has lost its data, mount its volume and restart it, or restore a backup. Use this
+    /// command for a new store, and for one that is unbound after a restore or an upgrade of its
+    /// PostgreSQL. The data stays. An unbound store then refuses all tokens that were issued before
+    /// now: holders must acquire again. A store of a lost cluster refuses all tokens of that
+    /// cluster. A store that is bound to this cluster does not change. JSON: cluster_id, floor
     Adopt {
         /// The id of the cluster, as `status`, `cluster init` and `cluster restore` print it
         cluster: String,
+        #[command(flatten)]
+        confirmation: Mistyped,
     },
     /// Delete the high-water marks of unused resources, so that the store does not grow without
     /// limit
@@ -150,6 +163,17 @@ Examples:
         /// resource
         resource: String,
     },
+    /// Lower a mistyped floor to the next token of the cluster
+    ///
+    /// A floor above the cluster's tokens makes the store refuse all of them. This command lowers
+    /// each such floor, also those of prefixes. All tokens that were issued before now stay
+    /// refused. If the store's config sets the floor, first correct it, and restart the store.
+    /// JSON: from, floor
+    #[command(after_long_help = "\
+Examples:
+  leasehold data lower-floor               # shows the floor and the cluster's next token
+  leasehold data lower-floor --mistyped")]
+    LowerFloor(Mistyped),
     /// Install the fencing functions in a PostgreSQL database, to protect its existing data
     ///
     /// Needs `psql`. Changes only the schema "leasehold", and is idempotent. Refuses a schema with
@@ -163,8 +187,16 @@ Examples:
 }
 
 #[derive(Debug, clap::Args)]
+struct Mistyped {
+    /// Confirm that the store's tokens and floors above those of the cluster are mistakes. Unsafe
+    /// if the cluster was rolled back or replaced: use `cluster restore --above` then
+    #[arg(long)]
+    mistyped: bool,
+}
+
+#[derive(Debug, clap::Args)]
 struct WriteArgs {
-    /// The lease's token [default: LEASEHOLD_TOKEN, under a `leasehold lock` of this resource or
+    /// The lease's token [default: the token of a surrounding `leasehold lock` of this resource or
     /// slot]
     #[arg(long, allow_negative_numbers = true)]
     token: Option<u64>,
@@ -308,25 +340,56 @@ pub(crate) async fn run(common: &Common, args: &DataArgs) -> Result<Exit, Failur
         DataCommand::Get(get) => store.get(get).await,
         DataCommand::List(list) => store.list(list).await,
         DataCommand::Backup(target) => back_up(common, target).await,
-        DataCommand::Restore { file, config, floor } => {
-            let keys = restore(common, config, file, *floor).await?;
+        DataCommand::Restore { file, config, floor, confirmation } => {
+            let keys = restore(common, config, file, *floor, confirmation.mistyped).await?;
             common.output.show(&RestoreSummary { keys })?;
+            if let Some(floor) = floor {
+                say(&format!(
+                    "leasehold: the floor {floor} was not checked against the cluster. If the \
+                     cluster has issued that token, stale writes are accepted: restore again \
+                     without --floor. Otherwise:"
+                ));
+            }
             say(HOLDERS_ARE_REFUSED);
             Ok(Exit::Done)
         }
         DataCommand::ResetMark { resource } => {
-            let reset =
-                common.cluster_admin()?.reset_mark(&common.store_client("")?, resource).await?;
+            let (admin, store) = (common.cluster_admin()?, common.store_client("")?);
+            let reset = admin.reset_mark(&store, resource).await.map_err(|error| {
+                let advice = "; the reset needs the lease, so stop its holders and the clients that \
+                              wait for it. Or raise --timeout, and meanwhile `leasehold revoke` each \
+                              of them";
+                with_advice(error, NOT_ACQUIRED, advice)
+            })?;
             common.output.show(&reset).map(|()| Exit::Done)
         }
         DataCommand::InstallSql { url: None } => print_bytes(SQL).map(|()| Exit::Done),
         DataCommand::InstallSql { url: Some(url) } => install_sql(common, url).map(|()| Exit::Done),
-        DataCommand::Adopt { cluster } => {
+        DataCommand::LowerFloor(Mistyped { mistyped }) => {
             let (admin, store) = (common.cluster_admin()?, common.store_client("")?);
-            let adoption = admin.adopt(&store, cluster).await?;
+            let lowered = admin.lower_floor(&store, *mistyped).await?;
+            common.output.show(&lowered)?;
+            if lowered.floor < lowered.from {
+                say(HOLDERS_ARE_REFUSED);
+            }
+            Ok(Exit::Done)
+        }
+        DataCommand::Adopt { cluster, confirmation } => {
+            let (admin, store) = (common.cluster_admin()?, common.store_client("")?);
+            let adoption = admin.adopt(&store, cluster, confirmation.mistyped).await?;
             common.output.show(&adoption)?;
+            if adoption.was_bound {
+                say(UNNOTICED_RESTORE);
+                return Ok(Exit::Done);
+            }
             if adoption.refuses_holders {
                 say(HOLDERS_ARE_REFUSED);
+                say("leasehold: never start a store on this store's earlier volume or database, \
+                     because it would accept stale tokens");
+            }
+            if adoption.was_restored {
+                say("leasehold: the database may have a new id, so restart its other stores, and \
+                     then the clients that list several stores");
             }
             say(
                 "leasehold: if the config of the store has another `cluster_id`, change it before \
@@ -347,6 +410,7 @@ async fn back_up(common: &Common, target: &TargetArgs) -> Result<Exit, Failure> 
     let (admin, store) = (common.admin(), common.store_client("")?);
     let write = async |output: &mut Output| {
         admin.check_cluster_of(&store).await?;
+        check_one_database(&store).await?;
         let address = address_of_store(&store).await?;
         // From here on, suppress outage hints: the transfer has its own timeout, and may be long.
         common.is_under_way.store(true, Ordering::Relaxed);
@@ -368,6 +432,7 @@ async fn restore(
     config: &ConfigArgs,
     file: &Path,
     floor: Option<u64>,
+    lowers_mistyped: bool,
 ) -> Result<u64, Failure> {
     let config = config.load(Config::load)?;
     let mut input = Input::open(file, common.timeout)?;
@@ -380,8 +445,9 @@ async fn restore(
             (cluster.next_token, Some(ClusterId::new(&cluster.cluster_id)?))
         }
     };
-    leasehold_store::restore(&config, &mut input, connect::token(floor)?, cluster_id.as_ref())
-        .map_err(Failure::from_error)
+    let (floor, cluster_id) = (connect::token(floor)?, cluster_id.as_ref());
+    let options = RestoreOptions { floor, cluster_id, lowers_mistyped };
+    leasehold_store::restore(&config, &mut input, options).map_err(Failure::from_error)
 }
 
 /// The SQL script that installs the fencing functions in PostgreSQL.
@@ -454,10 +520,18 @@ impl Show for RestoreSummary {
 
 impl Show for Adoption {
     fn text(&self) -> String {
-        format!(
-            "the store is bound to cluster {}, starting at token {}",
-            self.cluster_id, self.floor
-        )
+        let Self { cluster_id, floor, was_bound, .. } = self;
+        let is = if *was_bound { "was already" } else { "is" };
+        format!("the store {is} bound to cluster {cluster_id}, starting at token {floor}")
+    }
+}
+
+impl Show for LoweredFloor {
+    fn text(&self) -> String {
+        match *self {
+            Self { from, floor } if floor < from => format!("lowered the floor {from} to {floor}"),
+            Self { .. } => "no floor is above the next token, so nothing was changed".to_owned(),
+        }
     }
 }
 

@@ -26,8 +26,8 @@ use queue::{PendingOutcome, StreamState};
 
 /// The error message when a backup, restore or verification is requested for data in PostgreSQL.
 pub(crate) const USE_DATABASE_TOOLS: &str = "the data of this store is in PostgreSQL: use the \
-    tools of that database, such as pg_dump; after a restore, block all clients until `select \
-    leasehold.raise_floor(TOKEN)` has run with a new token";
+    tools of that database, such as pg_dump; after a restore, block all clients until \
+    `leasehold data adopt` has run";
 
 pub(crate) type AnyError = Box<dyn std::error::Error + Send + Sync>;
 

@@ -132,6 +132,13 @@ impl StoreAdminService for Service {
         self.call(request).await
     }
 
+    async fn lower_floor(
+        &self,
+        request: Request<pb::LowerFloorRequest>,
+    ) -> Reply<pb::LowerFloorResponse> {
+        self.call(request).await
+    }
+
     async fn prune(&self, request: Request<pb::PruneRequest>) -> Reply<pb::PruneResponse> {
         self.call(request).await
     }

@@ -6,7 +6,7 @@ use futures_util::stream::{BoxStream, StreamExt};
 use leasehold_access::rpcs::{self, Rpc};
 use leasehold_api::Problem;
 use leasehold_api::pb::store::v1 as pb;
-use leasehold_fence::Mark;
+use leasehold_fence::{Floor, Mark};
 use leasehold_host::{AuditGuard, Context, Protection};
 use leasehold_types::{
     AccessRefusal, BadField, CheckedStoreGet, CheckedStoreList, CheckedWrite, ClusterId,
@@ -15,7 +15,9 @@ use leasehold_types::{
 
 use super::{Answer, Call, Operation, Pipeline};
 use crate::engine::{BackupPart, Counters, USE_DATABASE_TOOLS};
-use crate::rules::{Entry, Prune, PruneResult, Query, Request, Reset, WriteResult, check_cluster};
+use crate::rules::{
+    Entry, LowerFloor, Prune, PruneResult, Query, Request, Reset, WriteResult, check_cluster,
+};
 
 impl Call for pb::WriteRequest {
     const RPC: Rpc = rpcs::STORE_WRITE;
@@ -161,6 +163,33 @@ impl Call for pb::ResetMarkRequest {
 
     fn encode(_: WriteResult, _: &Context) -> Self::Response {
         pb::ResetMarkResponse {}
+    }
+}
+
+impl Call for pb::LowerFloorRequest {
+    const RPC: Rpc = rpcs::STORE_LOWER_FLOOR;
+    type Operation = Request;
+    type Response = pb::LowerFloorResponse;
+
+    fn database_id(&self) -> u64 {
+        self.database_id
+    }
+
+    fn cluster_id(&mut self) -> Option<&mut String> {
+        Some(&mut self.cluster_id)
+    }
+
+    fn check(self) -> Result<Request, BadField> {
+        Ok(Request::LowerFloor(LowerFloor {
+            cluster_id: ClusterId::new(&self.cluster_id)?,
+            from: Floor::new(self.from),
+            to: FencingToken::from_wire(self.token)?,
+            resets: self.mark_resets,
+        }))
+    }
+
+    fn encode(_: WriteResult, _: &Context) -> Self::Response {
+        pb::LowerFloorResponse {}
     }
 }
 

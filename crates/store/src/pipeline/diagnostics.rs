@@ -54,7 +54,7 @@ impl Pipeline {
         };
         let (principal, address) = context.identity();
         if let Some(earlier) = last.find(is_same) {
-            earlier.count += 1;
+            (earlier.count, earlier.mark) = (earlier.count + 1, mark);
             return tracing::info!(
                 target: "audit", %principal, address, %resource, token,
                 "refused a stale token again"

@@ -27,7 +27,9 @@ use leasehold_types::{
 use parking_lot::Mutex;
 
 use crate::execution::Execution;
-use crate::rules::{Page, Prune, PruneResult, Query, Request, Reset, WriteResult, check_cluster};
+use crate::rules::{
+    LowerFloor, Page, Prune, PruneResult, Query, Request, Reset, WriteResult, check_cluster,
+};
 use crate::store::Store;
 use diagnostics::StaleRefusals;
 
@@ -214,6 +216,9 @@ impl Operation for Request {
             Self::Write(_) | Self::Raise { .. } | Self::Prune(..) => return None,
             Self::Adopt { cluster_id, first_token } => {
                 ("adopts a cluster", format!("{cluster_id} from token {first_token}"))
+            }
+            Self::LowerFloor(LowerFloor { from, to, .. }) => {
+                ("lowers a floor", format!("from {from} to token {to}"))
             }
             Self::Reset(Reset { from, to, .. }) => {
                 ("resets a mark", format!("from {from} to token {to}"))

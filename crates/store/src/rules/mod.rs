@@ -14,7 +14,7 @@ mod request;
 pub use query::{Entry, Page};
 pub(crate) use query::{Query, end_of};
 pub use request::WriteResult;
-pub(crate) use request::{Outcome, Prune, PruneResult, Request, Reset};
+pub(crate) use request::{LowerFloor, Outcome, Prune, PruneResult, Request, Reset};
 
 use leasehold_fence::{Admission, Floor, Mark, Stale};
 use leasehold_limits::table::STORE_RESOURCES;
@@ -38,7 +38,7 @@ pub(crate) struct Metadata {
     pub(crate) floor: Floor,
     /// The highest floor of any prefix.
     pub(crate) highest_prefix_floor: Floor,
-    /// How many high-water marks were reset since the store was created.
+    /// How many high-water marks were reset and floors were lowered since the store was created.
     pub(crate) resets: u64,
 }
 
@@ -109,7 +109,7 @@ pub(crate) struct Effect<'a> {
 
 /// Decides whether a request is accepted, and what it changes. `floor` is from
 /// [`Metadata::floor_for`], and `find` looks up a key of the request's resource. The engine
-/// completes an accepted [`Prune`].
+/// completes an accepted [`Prune`] or [`LowerFloor`], because only it knows the prefixes' floors.
 ///
 /// # Errors
 /// A fault of the storage, or a damaged record.
@@ -125,6 +125,7 @@ pub(crate) fn decide<'a>(
             cluster_id.as_ref()
         }
         Request::Prune(prune, _) => Some(&prune.cluster_id),
+        Request::LowerFloor(lower) => Some(&lower.cluster_id),
         Request::Reset(_) => None,
         Request::Adopt { cluster_id, first_token } => {
             return Ok(adopt(metadata, cluster_id, *first_token));
@@ -136,6 +137,7 @@ pub(crate) fn decide<'a>(
     let token = request.token();
     let admission = match (request, floor.admit(token)) {
         (Request::Prune(..), _) => return Ok(prune(metadata, token)),
+        (Request::LowerFloor(request), _) => return Ok(lower_floor(metadata, request)),
         (_, Err(stale)) => Err(stale),
         (Request::Reset(request), Ok(())) => return Ok(reset(metadata, record, request)),
         (_, Ok(())) => record.mark.admit(token, request.sequence()),
@@ -197,6 +199,16 @@ fn reset<'a>(metadata: &Metadata, record: &Record, request: &Reset) -> Decision<
         record: Some(Record { mark, answer: StoredAnswer::Nothing, ..*record }),
         values: None,
     })
+}
+
+fn lower_floor<'a>(metadata: &Metadata, request: &LowerFloor) -> Decision<'a> {
+    let (from, to) = (request.from, Floor::new(request.to.get()));
+    let highest = metadata.floor.raised_to(metadata.highest_prefix_floor);
+    if highest != from || metadata.resets != request.resets || to >= from {
+        return Decision::Answer(Err(StoreRefusal::FloorChanged { floor: highest.get() }));
+    }
+    let floor = if metadata.floor == from { to } else { metadata.floor };
+    Decision::store_wide(Metadata { floor, resets: metadata.resets + 1, ..metadata.clone() })
 }
 
 /// Binds the store to a cluster. Existing high-water marks stay, and are harmless because they are

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use leasehold_fence::Mark;
+use leasehold_fence::{Floor, Mark};
 use leasehold_types::{
     CheckedMutation, CheckedWrite, ClusterId, FencingToken, MutationKind, StoreRefusal,
 };
@@ -20,6 +20,8 @@ pub(crate) enum Request {
     Adopt { cluster_id: ClusterId, first_token: FencingToken },
     /// Lower a high-water mark that a forged token has set.
     Reset(Reset),
+    /// Lower a mistyped floor.
+    LowerFloor(LowerFloor),
     /// Raise the floor of a prefix, and delete high-water marks below it. The engine fills in the
     /// result.
     Prune(Prune, Arc<OnceLock<PruneResult>>),
@@ -76,6 +78,19 @@ pub(crate) struct Reset {
     pub(crate) resets: u64,
 }
 
+/// A request to lower the floors that are exactly `from`, of the store and of prefixes.
+///
+/// The operator has first read `resets` and `from`, and then the cluster's next token `to`. These
+/// floors have refused all valid tokens since then. So every valid token that the store has
+/// accepted under them is smaller than `to`. That does not hold for any other floor.
+#[derive(Clone, Debug)]
+pub(crate) struct LowerFloor {
+    pub(crate) cluster_id: ClusterId,
+    pub(crate) from: Floor,
+    pub(crate) to: FencingToken,
+    pub(crate) resets: u64,
+}
+
 impl Request {
     /// The size that counts against the limits of the queue and of a transaction.
     pub(crate) fn bytes(&self) -> usize {
@@ -97,7 +112,7 @@ impl Request {
         match self {
             Self::Write(write) => write.resource.as_str(),
             Self::Raise { resource, .. } | Self::Reset(Reset { resource, .. }) => resource,
-            Self::Adopt { .. } | Self::Prune(..) => "",
+            Self::Adopt { .. } | Self::Prune(..) | Self::LowerFloor(_) => "",
         }
     }
 
@@ -107,6 +122,7 @@ impl Request {
             Self::Raise { token, .. }
             | Self::Adopt { first_token: token, .. }
             | Self::Prune(Prune { floor: token, .. }, _)
+            | Self::LowerFloor(LowerFloor { to: token, .. })
             | Self::Reset(Reset { to: token, .. }) => *token,
         }
     }

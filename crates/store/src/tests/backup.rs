@@ -12,7 +12,7 @@ use leasehold_types::with_causes;
 
 use super::*;
 use crate::backup_file::{HEAD, encode_backup_part};
-use crate::engine::redb::restore::RestoreError;
+use crate::engine::redb::restore::{RestoreError, RestoreOptions};
 use crate::offline::restore;
 use crate::pipeline::Pipeline;
 
@@ -76,7 +76,7 @@ fn restore_respects_the_backup_tokens_floors_and_revision_and_the_cluster_id() {
             save(&[pb::BackupResponse { entries: Vec::new(), end: Some(end) }], &file);
         };
         let refusal = |floor, cluster: &Option<ClusterId>| {
-            restore(&new, &mut input(&file), token(floor), cluster.as_ref()).expect_err("refused")
+            restore(&new, &mut input(&file), above(floor, cluster.as_ref())).expect_err("refused")
         };
         save_with(1);
         assert!(matches!(refusal(least, &home), RestoreError::Backup { .. }), "a key is missing");
@@ -86,7 +86,7 @@ fn restore_respects_the_backup_tokens_floors_and_revision_and_the_cluster_id() {
             refusal(least, &away),
             RestoreError::Open(OpenError::WrongCluster { .. })
         ));
-        restore(&new, &mut input(&file), token(least), home.as_ref()).expect("restores");
+        restore(&new, &mut input(&file), above(least, home.as_ref())).expect("restores");
 
         // The old store may have had this resource, so its versions must not be reused.
         let mut store = opened(&new.data_dir);
@@ -97,6 +97,37 @@ fn restore_respects_the_backup_tokens_floors_and_revision_and_the_cluster_id() {
         store.close().expect("closes");
         fs::write(new.data_dir.join("store.redb"), "damaged").expect("writes");
         assert!(matches!(refusal(least, &home), RestoreError::NotEmpty { .. }));
+    }
+}
+
+fn above(floor: u64, cluster_id: Option<&ClusterId>) -> RestoreOptions<'_> {
+    RestoreOptions { floor: token(floor), cluster_id, lowers_mistyped: false }
+}
+
+#[tokio::test]
+async fn a_restore_lowers_mistyped_tokens_only_with_a_confirmation() {
+    let dir = tempfile::tempdir().expect("a directory for the test");
+    let [old, file, new] = ["old", "backup", "new"].map(|name| dir.path().join(name));
+    let mut store = opened(&old);
+    let long = "x".repeat(700_000);
+    for (resource, token) in [("honest", 5), ("mistyped", 5_000), ("other", 5)] {
+        apply(&mut store, write(resource, token, 0, [put("k", &long)])).expect("accepted");
+    }
+    apply(&mut store, prune("other/", 6_000)).expect("accepted");
+    back_up(store, &file, write("honest", 6, 0, [])).await;
+    let refused = restore(&config(&new), &mut input(&file), above(9, None)).expect_err("too low");
+    assert!(refused.to_string().contains("--mistyped"), "{refused}");
+
+    let options = RestoreOptions { lowers_mistyped: true, ..above(9, None) };
+    assert_eq!(restore(&config(&new), &mut input(&file), options).expect("restores"), 3);
+    assert_eq!(crate::verify(&config(&new)).expect("is consistent").highest_token, 8);
+    let mut store = opened(&new);
+    let tokens = Vec::from_iter(contents(&store).values.iter().map(|value| value.3));
+    assert_eq!(tokens, [5, 8, 5]);
+    for resource in ["honest", "mistyped", "other/a"] {
+        let below = StoreRefusal::BelowFloor { token: 8, floor: 9 };
+        assert_eq!(apply(&mut store, raise(resource, 8)), Err(below));
+        apply(&mut store, raise(resource, 9)).expect("a new token");
     }
 }
 
@@ -124,15 +155,15 @@ async fn a_restored_store_has_the_values_of_the_backup_and_refuses_all_earlier_t
     back_up(store, &file, write("a", 10, 1, [put("later", "lost")])).await;
 
     let cluster = ClusterId::new("home").expect("a good id");
-    let low = restore(&config(&new), &mut input(&file), token(9), None)
+    let low = restore(&config(&new), &mut input(&file), above(9, None))
         .expect_err("the backup has token 9");
     assert!(matches!(low, RestoreError::Floor { highest: 9, .. }), "{low}");
     let keys =
-        restore(&config(&new), &mut input(&file), token(11), Some(&cluster)).expect("restores");
+        restore(&config(&new), &mut input(&file), above(11, Some(&cluster))).expect("restores");
     assert_eq!(keys, before.values.len() as u64);
     crate::verify(&config(&new)).expect("is consistent");
     let twice =
-        restore(&config(&new), &mut input(&file), token(11), None).expect_err("there is one");
+        restore(&config(&new), &mut input(&file), above(11, None)).expect_err("there is one");
     assert!(matches!(twice, RestoreError::NotEmpty { .. }), "{twice}");
 
     let mut store = opened(&new);
@@ -151,7 +182,7 @@ async fn a_restored_store_has_the_values_of_the_backup_and_refuses_all_earlier_t
     // Restores into a directory in which a supervisor has already started an unbound store.
     let again = dir.path().join("again");
     drop(crate::engine::redb::open::open_directory(&again, &options()).expect("opens"));
-    restore(&config(&again), &mut input(&file), token(11), None).expect("restores");
+    restore(&config(&again), &mut input(&file), above(11, None)).expect("restores");
     assert_eq!(crate::verify(&config(&again)).expect("is well").cluster_id, after.cluster_id);
     assert_ne!(contents(&opened(&again)).revision, after.revision, "two restores share versions");
 }
@@ -183,7 +214,7 @@ async fn a_damaged_truncated_or_foreign_backup_is_refused_and_leaves_the_store_u
     ];
     for (bytes, why) in cases {
         fs::write(&file, bytes).expect("writes");
-        let refused = restore(&config(&new), &mut input(&file), token(9), None).expect_err(why);
+        let refused = restore(&config(&new), &mut input(&file), above(9, None)).expect_err(why);
         assert!(with_causes(&refused).contains(why), "{}", with_causes(&refused));
         if why.starts_with("not made") {
             assert!(!new.exists(), "nothing was begun");
@@ -194,7 +225,7 @@ async fn a_damaged_truncated_or_foreign_backup_is_refused_and_leaves_the_store_u
         assert_eq!(contents(&started.expect("starts")).cluster_id, None);
     }
     fs::write(&file, whole).expect("writes");
-    restore(&config(&new), &mut input(&file), token(9), None).expect("the backup is whole again");
+    restore(&config(&new), &mut input(&file), above(9, None)).expect("the backup is whole again");
 }
 
 #[test]
@@ -224,7 +255,7 @@ async fn restored_resources_count_towards_the_quota_of_their_creator() {
     apply(&mut store, write("a", 1, 0, ["1", "2", "3"].map(|key| put(key, &long)))).expect("fits");
     back_up(store, &file, write("a", 1, 0, [])).await;
     let new = config(&dir.path().join("new"));
-    restore(&new, &mut input(&file), token(2), None).expect("restores");
+    restore(&new, &mut input(&file), above(2, None)).expect("restores");
     assert_eq!(usage::create_all(&mut opened(&new.data_dir), 1, 2), 375, "a quarter had values");
 }
 
@@ -238,6 +269,6 @@ async fn a_backup_contains_the_highest_prefix_floor() {
         apply(&mut store, request).expect("accepted");
     }
     back_up(store, &file, write("a", 1, 0, [])).await;
-    let low = restore(&config(&dir.path().join("new")), &mut input(&file), token(29), None);
+    let low = restore(&config(&dir.path().join("new")), &mut input(&file), above(29, None));
     assert!(matches!(low, Err(RestoreError::Floor { highest: 29, .. })), "{low:?}");
 }

@@ -34,8 +34,14 @@ fn nested_prunes() -> Vec<Vec<Request>> {
 
 async fn assert_matches_model(store: &Store, scenario: Vec<Vec<Request>>) {
     let (mut model, stream) = (Model::new(), std::sync::Arc::default());
-    for group in &scenario {
-        if let [step @ Request::Prune(..)] = &group[..] {
+    // As in the store, a request that moves a floor shares no transaction with others.
+    let is_alone = |it: &Request| {
+        matches!(it, Request::Adopt { .. } | Request::LowerFloor(_) | Request::Prune(..))
+    };
+    for group in scenario.iter().flat_map(|it| it.chunk_by(|a, b| !is_alone(a) && !is_alone(b))) {
+        if let [step] = group
+            && is_alone(step)
+        {
             let expected = model.apply(step).map_err(leasehold_api::Problem::from);
             assert_eq!(store.engine.apply(Source::NODE, step.clone()).await, expected);
             continue;
@@ -126,6 +132,9 @@ mod postgres {
         let done = client.batch_execute(
             "truncate leasehold.mark, leasehold.value, leasehold.prefix_floor;
              update leasehold.store set cluster_id = 'home', resets = 0, first_revision = 0;
+             delete from leasehold.binding;
+             insert into leasehold.binding
+               select tables, timeline, pg_current_xact_id()::xid from leasehold.location;
              select setval('leasehold.floor', 0)",
         );
         done.await.expect("is empty");

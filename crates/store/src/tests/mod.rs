@@ -171,6 +171,12 @@ fn reset(resource: &str, (from, sequence): (u64, u64), to: u64, resets: u64) -> 
     Request::Reset(Reset { resource: resource.into(), from, to: token(to), resets })
 }
 
+fn lower_floor(from: u64, to: u64, resets: u64) -> Request {
+    let cluster_id = ClusterId::new("home").expect("a good id");
+    let from = leasehold_fence::Floor::new(from);
+    Request::LowerFloor(crate::rules::LowerFloor { cluster_id, from, to: token(to), resets })
+}
+
 fn from_cluster(id: &str, mut request: Request) -> Request {
     match &mut request {
         Request::Write(CheckedWrite { cluster_id, .. }) | Request::Raise { cluster_id, .. } => {
@@ -179,7 +185,7 @@ fn from_cluster(id: &str, mut request: Request) -> Request {
         Request::Adopt { cluster_id, .. } | Request::Prune(Prune { cluster_id, .. }, _) => {
             *cluster_id = ClusterId::new(id).expect("a good id")
         }
-        Request::Reset(_) => {}
+        Request::Reset(_) | Request::LowerFloor(_) => {}
     }
     request
 }

@@ -6,6 +6,7 @@ use proptest::prelude::*;
 
 use super::random::Random;
 use super::*;
+use crate::rules::LowerFloor;
 use crate::rules::answer::{DataRefusal, StoredAnswer, checksum};
 
 /// The model's data about one resource.
@@ -83,6 +84,16 @@ impl Model {
         Ok(WriteResult { mark: Mark::new(*to, 0), revision })
     }
 
+    fn lower_floor(&mut self, LowerFloor { from, to, resets, .. }: &LowerFloor) -> Outcome {
+        let floor = self.floors.iter().map(|(_, floor)| *floor).max().unwrap_or(0);
+        if floor != from.get() || *resets != self.resets || to.get() >= floor {
+            return Err(StoreRefusal::FloorChanged { floor });
+        }
+        self.floors.iter_mut().filter(|it| it.1 == floor).for_each(|it| it.1 = to.get());
+        self.resets += 1;
+        Ok(WriteResult::NONE)
+    }
+
     pub(super) fn apply(&mut self, request: &Request) -> Outcome {
         let (name, presented, sequence, mutations, cluster_id) = match request {
             Request::Write(w) => {
@@ -98,6 +109,7 @@ impl Model {
                 return Ok(WriteResult { mark: Mark::NONE, revision: 0 });
             }
             Request::Reset(reset) => return self.reset(reset),
+            Request::LowerFloor(lower) => return self.lower_floor(lower),
             Request::Prune(step, _) => {
                 (&*step.prefix, step.floor.get(), 0, None, &Some(step.cluster_id.clone()))
             }
@@ -313,6 +325,9 @@ pub(super) fn later(request: &Request, by: usize) -> Request {
         Request::Prune(step, _) => {
             Request::Prune(Prune { floor: later(step.floor), ..step }, Default::default())
         }
+        Request::LowerFloor(lower) => {
+            Request::LowerFloor(LowerFloor { to: later(lower.to), ..lower })
+        }
         Request::Reset(reset) => {
             let (from, sequence) = reset.from.to_parts();
             let from = Mark::new(later(token(from)), sequence);
@@ -357,6 +372,35 @@ fn valid_and_invalid_mark_resets_match_the_model() {
             }
             assert_eq!(contents(&store), model.contents(), "to {to}, {wrong:?}");
         }
+    }
+}
+
+/// A prune of another prefix comes between the operator's read of the next token, 5, and the
+/// request. Its floor must stay, because it has replaced a mark.
+#[test]
+fn only_a_valid_request_lowers_a_floor_and_only_the_mistyped_one() {
+    let (backend, mut store) = new_store();
+    let mut model = Model::new();
+    let wrongs = [[0, 0, 0], [1, 0, 0], [-1, 0, 0], [0, 995, 0], [0, 0, 1], [0, 0, -1]];
+    for (round, wrong) in (1..).zip([wrongs, wrongs].concat()) {
+        let (base, is_store_wide) = (10 * round, round > 6);
+        let right = [base + 1_000, base + 5, model.resets];
+        let [from, to, resets] = [0, 1, 2].map(|at| right[at].wrapping_add_signed(wrong[at]));
+        let probes = ["r", "s"].map(|it| [4, 5, 6, 7].map(|token| raise(it, base + token)));
+        let groups = [
+            vec![if is_store_wide { adopt("home", right[0]) } else { prune("r", right[0]) }],
+            vec![raise("s", base + 7), prune("s", base + 7)],
+            vec![lower_floor(from, to, resets)],
+            probes.concat(),
+            vec![lower_floor(right[0], right[1], right[2])],
+            probes.concat(),
+        ];
+        for group in groups {
+            let expected: Vec<_> = group.iter().map(|request| model.apply(request)).collect();
+            assert_eq!(store.apply(&group).expect("the disk is healthy"), expected, "{group:?}");
+            store = restarted(&backend, store);
+        }
+        assert_eq!((model.floor_of("r"), model.floor_of("s")), (base + 5, base + 7));
     }
 }
 

@@ -116,13 +116,14 @@ impl Checks<'_> {
             let value =
                 fullest.get(&(name, is_store)).map_or("N".into(), |it| (it.0 * 4).to_string());
             let raise = if name.starts_with("resources_") {
-                "run `leasehold data prune PREFIX`, or raise the limit in the config, or ".into()
+                "run `leasehold data prune PREFIX`, or raise the limit in the config and restart, or "
+.into()
             } else if REPLICATED.iter().any(|limit| limit.name == name) {
                 format!("run `leasehold cluster set {name} {value}`, or ")
             } else if name == STORE_BYTES_PER_CLIENT.name
                 || !is_store && NODE_SETTINGS.iter().any(|limit| limit.name == name)
             {
-                format!("raise {name} in the config, or ")
+                format!("raise {name} in the config and restart, or ")
             } else {
                 String::new()
             };
@@ -150,7 +151,8 @@ impl Checks<'_> {
         let limit_us = self.nodes().map(|it| it.answer.election_min_us / 3).min().unwrap_or(50_000);
         let disk = "use a faster disk, or one that no other program writes to";
         let cpu = "give the process more CPU time, without a quota, and keep it out of swap";
-        let network = "check the network. For distant nodes, raise the values in [timing]";
+        let network =
+            "check the network. For distant nodes, raise the values in [timing] and restart";
         let mut times = vec![
             ("SLOW_DISK", format!("fsync p99 of {name}"), server.sync_us(), disk),
             ("PAUSES", format!("pause p99 of {name}"), answer.pause_p99_us, cpu),

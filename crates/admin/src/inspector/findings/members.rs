@@ -42,8 +42,9 @@ impl Checks<'_> {
         // lost its disk.
         let remedy = format!(
             "if there are other nodes, add them to --endpoints. If volumes are missing, mount \
-             them. Otherwise run `leasehold cluster init {} --grace-period DURATION` (if you have \
-             a backup, replace `init` with `restore FILE`). {GRACE}, or 0s for a first cluster",
+             them and restart the nodes. Otherwise run `leasehold cluster init {} --grace-period \
+             DURATION` (if you have a backup, replace `init` with `restore FILE`). {GRACE}, or 0s \
+             for a first cluster",
             addresses(self.nodes())
         );
         let problem = format!("the nodes do not belong to a cluster yet: {empty}");
@@ -63,8 +64,8 @@ impl Checks<'_> {
             let problem =
                 format!("a member refuses these nodes because their disks are old copies: {old}");
             let remedy = format!(
-                "stop {old} now. For each, mount its current volume, or else {EMPTY}. Then run \
-                 `leasehold status`"
+                "stop {old} now. For each, mount its current volume and start it, or else {EMPTY}. \
+                 Then run `leasehold status`"
             );
             let severity = if can_replace { self.impact() } else { Down };
             return self.add(severity, "OLD_DISK", ["", &problem, &remedy]);
@@ -75,7 +76,7 @@ impl Checks<'_> {
             let names = comma_separated(lost.iter().map(|(name, _)| name));
             let problem = format!("{names} have empty disks, so the majority is lost");
             let remedy = format!(
-                "mount their volumes. If the volumes are lost, {}",
+                "mount their volumes, and restart them. If the volumes are lost, {}",
                 self.rebuild_instructions("")
             );
             return self.add(Down, "MAJORITY_LOST", ["", &problem, &remedy]);
@@ -83,7 +84,11 @@ impl Checks<'_> {
         for (name, new) in lost {
             if can_replace && self.broken_links().iter().all(|it| Some(it.1.node_id) != new.node_id)
             {
-                let remedy = format!("run `leasehold cluster replace {name} {}`", new.address);
+                let remedy = format!(
+                    "mount its volume, and restart it. If the volume is lost, run `leasehold \
+                     cluster replace {name} {}`",
+                    new.address
+                );
                 let problem = format!("{name} has lost its disk");
                 self.add(self.impact(), "DISK_LOST", [name, &problem, &remedy]);
             }

@@ -9,6 +9,7 @@ use tokio_postgres::row::RowIndex;
 use tokio_postgres::{Client, Error, Row, Statement};
 
 use super::error::{ConnectError, TransactionError, explain};
+use super::identity::Identity;
 
 /// The settings of each transaction. They are transaction-local, because a pooler can give the
 /// session to another application.
@@ -56,8 +57,7 @@ pub(super) struct Session {
     pub(super) timeline: u64,
     /// Whether `default_transaction_read_only` was on when the session began.
     pub(super) is_read_only: bool,
-    /// The `database_id` that the `state` statement returned when the session began.
-    pub(super) database_id: u64,
+    pub(super) identity: Arc<Identity>,
 }
 
 impl Session {
@@ -73,17 +73,10 @@ impl Session {
         found.map_err(|error| TransactionError::not_applied(explain(&error)))
     }
 
-    /// Checks that no restore has replaced the tables. `state` is the result of the `state`
-    /// statement.
-    pub(super) fn check_same_tables(&self, state: &Row) -> Result<(), ConnectError> {
-        let is_same = number(state, "database_id") == self.database_id;
-        if is_same { Ok(()) } else { Err(ConnectError::OtherDatabase) }
-    }
-
     /// Checks that a write is allowed and will be durable. `state` is the result of the `state`
     /// statement.
     pub(super) fn check_writable(&self, state: &Row) -> Result<(), ConnectError> {
-        self.check_same_tables(state)?;
+        self.identity.check(state)?;
         if state.get("is_read_only") {
             Err(ConnectError::ReadOnly)
         } else if !self.waits_for_standby(state.get("standbys")) {
@@ -150,12 +143,17 @@ statements! {
     /// Which of these resources have a high-water mark.
     known: "select resource from leasehold.mark where resource = any($1)";
     /// Settings and counters of the whole store. The id is mixed with the table's OID, because a
-    /// restored dump has the same stored id but a new table.
-    state: "select database_id # tableoid::bigint as database_id, cluster_id, resets,
-              first_revision, (select last_value from leasehold.floor) as floor,
+    /// restored dump has the same stored id but a new table. `is_restored`: the store was bound,
+    /// but not at this location.
+    state: "select database_id # s.tableoid::bigint as tables_id, server_id, l.timeline, cluster_id,
+              cluster_id is not null and not exists (
+                select from leasehold.binding b where b.tables = l.tables and b.written_by = b.xmin
+                and (b.timeline is null or l.timeline in (0, b.timeline))) as is_restored,
+              resets, first_revision, (select last_value from leasehold.floor) as floor,
               (select max(floor) from leasehold.prefix_floor) as highest_prefix_floor,
               current_setting('default_transaction_read_only')::bool as is_read_only,
-              current_setting('synchronous_standby_names') as standbys from leasehold.store";
+              current_setting('synchronous_standby_names') as standbys
+            from leasehold.store s, leasehold.location l";
     /// The floors above the token $2 that apply to one of the resources $1.
     floors: "select prefix, floor from leasehold.prefix_floor where floor > $2
              and exists (select from unnest($1::text[]) as r where starts_with(r, prefix))";
@@ -204,12 +202,34 @@ statements! {
                    where resource = $1 and key >= $2 and key > $3 and key < $4
                    order by key limit $5) p) v on true
            order by v.key";
+    /// Changes the cluster from $2 to $1. With $3, the stored cluster does not count.
     set_cluster: "update leasehold.store set cluster_id = $1
-                  where cluster_id is not distinct from $2";
+                  where $3 or cluster_id is not distinct from $2";
+    /// Records the location of the tables, and with $1 also the timeline.
+    bind: "with old as (delete from leasehold.binding)
+           insert into leasehold.binding
+           select tables, case when $1 then timeline end, pg_current_xact_id()::xid
+           from leasehold.location";
+    /// Adds the timeline to a valid binding if $1 is true, and removes it otherwise.
+    follow_single: "update leasehold.binding b
+                    set timeline = case when $1 then l.timeline end,
+                        written_by = pg_current_xact_id()::xid
+                    from leasehold.location l
+                    where b.written_by = b.xmin and (b.timeline is null) = $1
+                      and coalesce(b.timeline, l.timeline) = l.timeline";
+    /// The steps of `leasehold.raise_floor` besides the floor: skips revisions, and replaces the
+    /// transaction id of another server.
+    after_restore: "update leasehold.store set first_revision =
+                      greatest(first_revision, (select max(revision) from leasehold.mark))
+                      + (1::bigint << 40) + (random() * (1::bigint << 44))::bigint
+                    returning setval('leasehold.last_prune', pg_current_xact_id()::text::int8)";
+    /// Lowers the floors that are exactly $1 to $2.
+    lower_floors: "with prefixes as (update leasehold.prefix_floor set floor = $2 where floor = $1)
+                   select setval('leasehold.floor', $2) from leasehold.floor where last_value = $1";
     set_resets: "update leasehold.store set resets = $1 where resets = $2";
     raise_floor: "select setval('leasehold.floor', greatest($1, last_value)) from leasehold.floor";
     /// Serializes prunes. Also reports whether the installed `fence` supports prefix floors.
-    lock_store: "select cluster_id, exists (
+    lock_store: "select exists (
                    select from pg_proc where pronamespace = 'leasehold'::regnamespace
                    and proname = 'fence' and strpos(prosrc, 'leasehold.last_prune') > 0)
                  from leasehold.store for update";

@@ -3,8 +3,8 @@
 
 use std::future::poll_fn;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -20,6 +20,7 @@ use tracing::{debug, warn};
 
 use super::connection::{Connection, READ_ONLY, Session, Statements, begin, number};
 use super::error::{ConnectError, TransactionError};
+use super::identity::Identity;
 use super::servers::{configure, uses_tcp};
 use super::tls::Tls;
 use crate::engine::PostgresConfig;
@@ -47,10 +48,7 @@ pub(super) struct Connector {
     servers: Arc<[Config]>,
     tls: Option<Tls>,
     single: bool,
-    /// The database id seen by the first connection. Later connections must see the same id.
-    database_id: Arc<OnceLock<u64>>,
-    /// The highest PostgreSQL timeline that any connection has seen.
-    timeline: Arc<AtomicU64>,
+    pub(super) identity: Arc<Identity>,
     /// For each server, whether it has passed [`supports_prepared_statements`].
     is_checked: Arc<[AtomicBool]>,
 }
@@ -62,9 +60,9 @@ impl Connector {
             warn!("connections to the database are not encrypted; for TLS, set `postgres.ca`");
         }
         let is_checked = servers.iter().map(|_| false.into()).collect();
-        let (database_id, timeline) = Default::default();
+        let identity = Arc::new(Identity::new(servers.len()));
         let (servers, single) = (servers.into(), configured.single);
-        Ok(Self { servers, tls, single, database_id, timeline, is_checked })
+        Ok(Self { servers, tls, single, identity, is_checked })
     }
 
     /// Returns `idle` if it can still be used. Otherwise connects to the server that accepts
@@ -87,7 +85,7 @@ impl Connector {
     /// Connects to a server with at least this timeline. A standby has timeline 0.
     async fn connect_from(&self, least: u64) -> Result<Session, ConnectError> {
         let (began, for_writes) = (Instant::now(), least > 0);
-        let newest = self.timeline.load(Ordering::SeqCst);
+        let newest = self.identity.timeline.load(Ordering::SeqCst);
         let (mut asked, mut open) = (FuturesUnordered::new(), vec![0; self.servers.len()]);
         let (mut best, mut failed) = (None::<Session>, None);
         for round in 1_u32.. {
@@ -125,7 +123,7 @@ impl Connector {
             }
             warn!("a host in postgres.url has not responded for {:.1?}", began.elapsed());
         }
-        let newest = self.timeline.load(Ordering::SeqCst);
+        let newest = self.identity.timeline.load(Ordering::SeqCst);
         let Some(new) = best.filter(|new| !for_writes || new.timeline >= newest.max(1)) else {
             let silence = (!asked.is_empty()).then(|| ConnectError::Silence(began.elapsed()));
             return Err(failed.or(silence).unwrap_or(ConnectError::Standby));
@@ -136,7 +134,7 @@ impl Connector {
         if for_writes && !new.waits_for_standby(&new.standbys) {
             return Err(ConnectError::Single);
         }
-        self.timeline.fetch_max(new.timeline, Ordering::SeqCst);
+        self.identity.timeline.fetch_max(new.timeline, Ordering::SeqCst);
         Ok(new)
     }
 
@@ -144,7 +142,7 @@ impl Connector {
     pub(super) fn is_current(&self, session: &Session) -> bool {
         !session.client.is_closed()
             && !session.is_read_only
-            && session.timeline >= self.timeline.load(Ordering::SeqCst).max(1)
+            && session.timeline >= self.identity.timeline.load(Ordering::SeqCst).max(1)
     }
 
     /// Opens a connection to one server. Also returns the counter of its warnings.
@@ -178,22 +176,16 @@ impl Connector {
         if encoding != "UTF8" {
             return Err(ConnectError::Unsupported(format!("the encoding {encoding}"), "UTF8"));
         }
-        if let Some(owner) = server_info.get(4) {
+        if let Some(owner) = server_info.get(2) {
             return Err(ConnectError::Superuser(owner));
         }
         let sql = Statements::prepare(&client).await?;
         let (state, ()) =
             try_join(client.query_opt(&sql.state, &[]), client.batch_execute("commit")).await?;
         let state = state.ok_or(ConnectError::Tables(None))?;
-        // A dump copies the stored id. The identifiers of the server and of the database
-        // distinguish the copy from its original.
-        let database_id = number(&state, "database_id");
-        let found = database_id ^ server_info.get::<_, i64>(3).unsigned_abs();
-        if *self.database_id.get_or_init(|| found) != found {
-            return Err(ConnectError::OtherDatabase);
-        }
+        self.identity.check(&state)?;
         let (single, standbys, timeline) =
-            (self.single, state.get("standbys"), number(&server_info, 2));
+            (self.single, state.get("standbys"), number(&state, "timeline"));
         Ok(Session {
             client,
             sql,
@@ -203,7 +195,7 @@ impl Connector {
             standbys,
             timeline,
             is_read_only: state.get("is_read_only"),
-            database_id,
+            identity: self.identity.clone(),
         })
     }
 
@@ -237,25 +229,15 @@ impl Connector {
         let newest = self.connect_from(session.timeline + 1).await;
         newest.is_ok_and(|newest| newest.timeline > session.timeline)
     }
-
-    /// Identifies the database. 0 before the first connection.
-    pub(super) fn database_id(&self) -> u64 {
-        self.database_id.get().copied().unwrap_or(0)
-    }
 }
 
-/// Queries the server's version, its encoding, its timeline and a number that identifies the
-/// database. If the user is privileged, also checks whether another role owns any of the fencing
-/// objects.
+/// Queries the server's version and its encoding. If the user is privileged, also checks whether
+/// another role owns any of the fencing objects.
 fn server_info_query() -> String {
     let ownership = leasehold_fence::POSTGRESQL.split("-- <ownership query>").nth(1);
     let ownership = ownership.expect("the file has this line before and after the query");
     format!(
         "select current_setting('server_version_num')::int, current_setting('server_encoding'),
-           case when pg_is_in_recovery() then 0
-           else ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::bigint end,
-           (select system_identifier from pg_control_system())
-             # (select oid::bigint from pg_database where datname = current_database()),
            case when exists (select from pg_roles where (rolsuper or rolcreaterole)
                                and pg_has_role(session_user, oid, 'member'))
            then (select min(rolname::text) from ({ownership}) o where rolname <> session_user) end"

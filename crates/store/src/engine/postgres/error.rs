@@ -13,10 +13,10 @@ const POOLER: &str = "postgres.url points to a connection pooler that does not k
                       set `max_prepared_statements` in PgBouncer 1.21 or later";
 const READ_ONLY: &str = "the database is read-only, so the store cannot accept writes; to allow \
                          them, switch `default_transaction_read_only` off there";
-const RESTORED: &str = "after a restore, the newest marks are lost: first run `select \
-                        leasehold.raise_floor(TOKEN)` with the token of a new lease, and then \
-                        restart the store";
 const GRANTS: &str = "`leasehold data install-sql` prints the grants that";
+/// A restarted store forgets which database it has used, so it may not notice a restore.
+const RESTORE: &str = "first run `select leasehold.raise_floor(TOKEN)` there with the token of a \
+                       newly acquired lease, and then restart the store";
 
 /// Why the store has no usable connection.
 #[derive(Debug, thiserror::Error)]
@@ -28,7 +28,7 @@ pub(super) enum ConnectError {
     /// The primary has an older timeline than one that the store has used.
     #[error(
         "a host in postgres.url was replaced in a failover, and the new primary does not respond; \
-         {RESTORED}"
+         if the database was restored instead, {RESTORE}"
     )]
     Replaced,
     #[error("the user in postgres.url lacks privileges: {GRANTS} it needs")]
@@ -52,7 +52,7 @@ pub(super) enum ConnectError {
     ReadOnly,
     #[error(
         "the servers in postgres.url do not have the same database: list only a primary and its \
-         standbys; {RESTORED}"
+         standbys. After a restore or an upgrade of the database, {RESTORE}"
     )]
     OtherDatabase,
     /// A pooler runs the transactions of one connection in different sessions, which lack its

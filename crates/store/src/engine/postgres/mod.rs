@@ -15,6 +15,7 @@
 mod connection;
 mod connector;
 mod error;
+mod identity;
 mod rows;
 mod servers;
 mod tls;
@@ -43,7 +44,7 @@ use connector::Connector;
 use error::TransactionError;
 use rows::{WHOLE_PAGE, read_metadata, read_page};
 use transaction::{
-    BACKOFF, StepResult, TRIES_MAX, WAIT_AFTER, busy, prune, transact, wait_for_mark,
+    BACKOFF, StepResult, TRIES_MAX, WAIT_AFTER, busy, follow_single, prune, transact, wait_for_mark,
 };
 
 /// Limit on concurrent reads, separately for those with and without a token. Each read uses its own
@@ -88,7 +89,9 @@ pub(crate) async fn open(
     health: &Health,
 ) -> Result<Arc<dyn Engine>, AnyError> {
     let connector = Connector::new(config)?;
-    let idle = Arc::new(Mutex::new(vec![connector.connect(None, true).await?]));
+    let first = connector.connect(None, true).await?;
+    follow_single(&first).await.map_err(Fault::from)?;
+    let idle = Arc::new(Mutex::new(vec![first]));
     let (queue, jobs) = queue::channel(queue_max, health);
     writer::start(jobs, connector.clone());
     Ok(Arc::new(Postgres {
@@ -105,14 +108,14 @@ pub(crate) async fn open(
 #[tonic::async_trait]
 impl Engine for Postgres {
     fn database_id(&self) -> u64 {
-        self.connector.database_id()
+        self.connector.identity.database_id()
     }
 
     async fn apply(&self, source: Source, request: Request) -> Result<WriteResult, Problem> {
         check_integer_range(&request)?;
-        if let Request::Adopt { .. } = request {
-            let adopted = self.run(source, true, |connection| adopt(connection, request)).await;
-            return adopted.map_err(Fault::from)?;
+        if let Request::Adopt { .. } | Request::LowerFloor(_) = request {
+            let moved = self.run(source, true, |connection| move_floor(connection, request)).await;
+            return moved.map_err(Fault::from)?;
         }
         if let Request::Prune(step, result) = request {
             let pruned = self.run(source, true, |it| async move { prune(&it, &step).await }).await;
@@ -142,7 +145,7 @@ impl Engine for Postgres {
             let page = read_page(&session, &query, WHOLE_PAGE);
             let state = session.client.query_one(&session.sql.state, &[]);
             let (page, state) = session.read(try_join(page, state)).await?;
-            session.check_same_tables(&state)?;
+            session.identity.check(&state)?;
             Ok((page, read_metadata(&state)?.cluster_id))
         });
         let (page, pinned) = read.await.map_err(Fault::from)?;
@@ -165,17 +168,20 @@ impl Engine for Postgres {
     }
 
     async fn counters(&self, source: Source) -> Result<Counters, Fault> {
-        let (sizes, store_id) = (self.sizes.clone(), self.database_id());
+        let sizes = self.sizes.clone();
         let counters = self.run(source, false, move |connection| async move {
             let (client, sql) = (&connection.client, &connection.sql);
             let state = connection.read(client.query_one(&sql.state, &[])).await?;
-            connection.check_same_tables(&state)?;
-            let state = read_metadata(&state)?;
+            connection.identity.check(&state)?;
+            let (state, store_id) = (read_metadata(&state)?, connection.identity.database_id());
             let mut sizes = sizes.lock().await;
             let [revision, resources, highest_token, keys] = match *sizes {
-                // A reset invalidates the cache, because it can lower the highest token.
+                // A reset or a restore invalidates the cache, because it can lower the highest
+                // token.
                 Some((at, resets, it))
-                    if at.elapsed() < SIZES_CACHE_TTL && resets == state.resets =>
+                    if at.elapsed() < SIZES_CACHE_TTL
+                        && resets == state.resets
+                        && state.cluster_id.is_some() =>
                 {
                     it
                 }
@@ -206,7 +212,7 @@ impl Engine for Postgres {
             let state = session.read(session.client.query_one(&session.sql.state, &[])).await?;
             match for_writes {
                 true => session.check_writable(&state)?,
-                false => session.check_same_tables(&state)?,
+                false => session.identity.check(&state)?,
             }
             Ok(read_metadata(&state)?.cluster_id)
         });
@@ -298,9 +304,9 @@ impl Postgres {
     }
 }
 
-/// Binds the store to another cluster. New transactions see the new floor immediately. This
+/// Applies a request that moves the floor. New transactions see the new floor immediately. This
 /// function waits for transactions that have read the old floor, without blocking new ones.
-async fn adopt(
+async fn move_floor(
     connection: Connection,
     request: Request,
 ) -> Result<Result<WriteResult, Problem>, TransactionError> {

@@ -14,9 +14,12 @@ use crate::fault::StorageFault;
 use crate::rules::mutations::ValueStat;
 use crate::rules::{Entry, Metadata, Page, Query, Record};
 
-/// Reads the result of the `state` statement.
+/// Reads the result of the `state` statement. A restored store is unbound, because it may have lost
+/// high-water marks.
 pub(super) fn read_metadata(state: &Row) -> Result<Metadata, StorageFault> {
-    let cluster_id = state.get::<_, Option<&str>>("cluster_id").map(ClusterId::new).transpose();
+    let cluster_id = state.get::<_, Option<&str>>("cluster_id");
+    let cluster_id = cluster_id.filter(|_| !state.get::<_, bool>("is_restored"));
+    let cluster_id = cluster_id.map(ClusterId::new).transpose();
     Ok(Metadata {
         cluster_id: cluster_id.map_err(|bad| StorageFault::Damaged(bad.to_string()))?,
         first_revision: number(state, "first_revision"),
@@ -67,6 +70,8 @@ pub(super) struct LockedRows {
     stats: BTreeMap<String, BTreeMap<String, ValueStat>>,
     /// The floors of prefixes that can refuse a request.
     floors: Vec<(String, Floor)>,
+    /// Whether the store is unbound because its database was restored.
+    pub(super) is_restored: bool,
 }
 
 impl LockedRows {

@@ -17,7 +17,7 @@ use super::rows::{Columns, LockedRows, PageLimits, WHOLE_PAGE, read_metadata, re
 use crate::engine::group::Group;
 use crate::engine::queue::GROUP_BYTES_MAX;
 use crate::rules::{
-    Decision, Outcome, Page, Prune, PruneResult, Query, Request, check_cluster, end_of,
+    Decision, LowerFloor, Outcome, Page, Prune, PruneResult, Query, Request, check_cluster, end_of,
 };
 
 /// How many times a request is tried while another transaction holds its resource. All tries
@@ -138,8 +138,10 @@ async fn attempt(
         }
         results.push(StepResult { outcome, page: None });
     }
-    let adopts = requests.iter().any(|request| matches!(request, Request::Adopt { .. }));
-    if !write_metadata(session, &group, adopts).await.map_err(not_applied)? {
+    // A store-wide request has a transaction of its own.
+    let is_accepted = matches!(results[..], [StepResult { outcome: Ok(Ok(_)), .. }]);
+    let only = requests.first().copied().filter(|_| is_accepted);
+    if !write_metadata(session, &group, only).await.map_err(not_applied)? {
         return Err(TransactionError::RolledBack("conflict with another store".into()));
     }
     let pages = commit(session, &Columns::of(&group), &queries, limits).await?;
@@ -213,6 +215,7 @@ async fn lock(
         state = again.map_err(not_applied)?;
     }
     let metadata = read_metadata(&state)?;
+    rows.is_restored = state.get("is_restored");
     if let Some(oldest) = requests.iter().map(|request| request.token()).min()
         && metadata.highest_prefix_floor.admit(oldest).is_err()
     {
@@ -233,21 +236,24 @@ pub(super) async fn prune(
     let failed = |error: Error| TransactionError::not_applied(explain(&error));
     // Writes do not wait for this transaction, so it can wait longer for another prune.
     let settings = "set local lock_timeout = '2s'; set local leasehold.is_pruning = on";
-    let store = future::try_join3(
+    let store = future::try_join4(
         begin(client, DEFAULT_ACCESS),
         client.batch_execute(settings),
         client.query_one(&sql.lock_store, &[]),
+        client.query_one(&sql.state, &[]),
     );
-    let ((), (), store) = store.await.map_err(failed)?;
-    let own = store.get::<_, Option<&str>>(0).and_then(|id| ClusterId::new(id).ok());
-    if let Err(refusal) = check_cluster(own.as_ref(), Some(cluster_id)) {
+    let ((), (), store, state) = store.await.map_err(failed)?;
+    session.identity.check(&state)?;
+    if let Err(refusal) =
+        check_cluster(read_metadata(&state)?.cluster_id.as_ref(), Some(cluster_id))
+    {
         return client
             .batch_execute("rollback")
             .await
             .map(|()| Err(refusal.into()))
             .map_err(failed);
     }
-    if !store.get::<_, bool>(1) {
+    if !store.get::<_, bool>(0) {
         let why = "leasehold.fence() is from an older version, which would accept old tokens after \
                    a prune: run `leasehold data install-sql URL` as its owner";
         return Err(TransactionError::not_applied(why.into()));
@@ -270,26 +276,53 @@ pub(super) async fn prune(
 /// Writes the changes that concern the whole store. Returns false if another store has changed the
 /// same field meanwhile.
 async fn write_metadata(
-    Session { client, sql, .. }: &Session,
-    Group { before, metadata, resets, .. }: &Group<LockedRows>,
-    adopts: bool,
+    Session { client, sql, single, .. }: &Session,
+    Group { base, before, metadata, resets, .. }: &Group<LockedRows>,
+    accepted: Option<&Request>,
 ) -> Result<bool, Error> {
-    // A repeated `adopt` rewrites the unchanged row, because a commit waits for the standby only if
-    // it has written something.
-    if adopts || metadata.cluster_id != before.cluster_id {
-        let [from, to] = [before, metadata].map(|it| it.cluster_id.as_ref().map(ClusterId::as_str));
-        if client.execute(&sql.set_cluster, &[&to, &from]).await? == 0 {
-            return Ok(false);
-        }
+    // This check comes first, because a rollback does not undo a change of the floor's sequence.
+    let (from, to) = (signed(before.resets), signed(metadata.resets));
+    if from != to && client.execute(&sql.set_resets, &[&to, &from]).await? == 0 {
+        return Ok(false);
     }
-    if metadata.floor != before.floor {
-        client.execute(&sql.raise_floor, &[&signed(metadata.floor.get())]).await?;
+    match accepted {
+        // A repeated `adopt` rewrites the unchanged row, because a commit waits for the standby
+        // only if it has written something.
+        Some(Request::Adopt { .. }) => {
+            let [from, to] =
+                [before, metadata].map(|it| it.cluster_id.as_ref().map(ClusterId::as_str));
+            if client.execute(&sql.set_cluster, &[&to, &from, &base.is_restored]).await? == 0 {
+                return Ok(false);
+            }
+            if metadata.floor != before.floor {
+                client.execute(&sql.raise_floor, &[&signed(metadata.floor.get())]).await?;
+            }
+            if base.is_restored {
+                client.execute(&sql.after_restore, &[]).await?;
+            }
+            client.execute(&sql.bind, &[single]).await?;
+        }
+        Some(Request::LowerFloor(LowerFloor { from, to, .. })) => {
+            client.execute(&sql.lower_floors, &[&signed(from.get()), &signed(to.get())]).await?;
+        }
+        _ => {}
     }
     for (resource, token) in resets {
         client.execute(&sql.lower_tokens, &[resource, &signed(*token)]).await?;
     }
-    let (from, to) = (signed(before.resets), signed(metadata.resets));
-    Ok(from == to || client.execute(&sql.set_resets, &[&to, &from]).await? > 0)
+    Ok(true)
+}
+
+/// Makes the binding follow the setting `postgres.single`, which may have changed since `adopt`.
+pub(super) async fn follow_single(session: &Session) -> Result<(), TransactionError> {
+    let Session { client, sql, single, .. } = session;
+    let changed = async {
+        begin(client, DEFAULT_ACCESS).await?;
+        client.batch_execute("set local lock_timeout = '2s'").await?;
+        client.execute(&sql.follow_single, &[single]).await?;
+        client.batch_execute("commit").await
+    };
+    changed.await.map_err(|error| TransactionError::not_applied(explain(&error)))
 }
 
 /// Writes the rows, reads the pages, and commits.

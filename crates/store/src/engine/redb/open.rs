@@ -178,7 +178,8 @@ fn raise_floor(
     if configured < stored && configured != Floor::NONE {
         warn!(
             %configured, %stored,
-            "the setting `floor` is ignored, because the stored floor is higher"
+            "the setting `floor` is ignored, because the stored floor is higher; if that one was \
+             mistyped, run `leasehold data lower-floor`"
         );
     }
     numbers.insert(number::FLOOR, stored.raised_to(configured).get())?;

@@ -1,14 +1,15 @@
-//! One step of a prune, inside the writer's transaction.
+//! Changes the floors of prefixes, inside the writer's transaction.
 
 use std::ops::Bound::{Excluded, Included};
 
+use leasehold_fence::Floor;
 use redb::ReadableTable;
 
 use super::tables::{FLOORS, Tables, read_prefix_floor, rows_of};
 use super::usage::Creators;
 use crate::engine::group::Group;
 use crate::fault::StorageFault;
-use crate::rules::{Prune, PruneResult, end_of};
+use crate::rules::{LowerFloor, Prune, PruneResult, end_of};
 
 /// Raises the floor of the prefix, and deletes high-water marks. Also returns whether a table has
 /// changed.
@@ -48,4 +49,24 @@ pub(super) fn prune(
     }
     group.metadata.resources -= deleted.len() as u64;
     Ok((PruneResult::new(&examined, deleted.len()), is_raised || !deleted.is_empty()))
+}
+
+/// Lowers the floors of prefixes that are exactly `from`.
+pub(super) fn lower_prefix_floors(
+    group: &mut Group<Tables<'_>>,
+    LowerFloor { from, to, .. }: &LowerFloor,
+) -> Result<(), StorageFault> {
+    let mut floors = group.base.txn.open_table(FLOORS)?;
+    let (mut mistyped, mut highest) = (Vec::new(), 0);
+    for row in floors.iter()? {
+        let (prefix, floor) = row?;
+        let is_mistyped = floor.value() == from.get();
+        mistyped.extend(is_mistyped.then(|| prefix.value().to_owned()));
+        highest = highest.max(if is_mistyped { to.get() } else { floor.value() });
+    }
+    for prefix in &mistyped {
+        floors.insert(&**prefix, to.get())?;
+    }
+    group.metadata.highest_prefix_floor = Floor::new(highest);
+    Ok(())
 }

@@ -42,11 +42,24 @@ pub enum RestoreError {
     /// `highest` is the largest token that the store had seen, or refused because of its floor.
     #[error(
         "floor: {floor} is not allowed; it must be above every token issued so far, and {highest} \
-         is in the backup"
+         is in the backup. If the cluster was lost or rolled back, run `leasehold cluster restore` \
+         with `--above {highest}` first. If no cluster has issued {highest}, pass --mistyped"
     )]
     Floor { floor: FencingToken, highest: u64 },
     #[error(transparent)]
     Open(#[from] OpenError),
+}
+
+/// How to restore a backup.
+#[derive(Clone, Copy, Debug)]
+pub struct RestoreOptions<'a> {
+    /// The store refuses all smaller tokens. It must be above every token issued so far.
+    pub floor: FencingToken,
+    /// The cluster that the store belongs to. `None`: the cluster of the backup.
+    pub cluster_id: Option<&'a ClusterId>,
+    /// The operator has confirmed that tokens and floors above `floor` are mistakes. They are
+    /// lowered, instead of failing the restore.
+    pub lowers_mistyped: bool,
 }
 
 /// See [`crate::restore()`].
@@ -54,8 +67,7 @@ pub(crate) fn restore_directory(
     dir: &Path,
     options: &Options,
     backup: &mut dyn Read,
-    floor: FencingToken,
-    cluster_id: Option<&ClusterId>,
+    RestoreOptions { floor, cluster_id, lowers_mistyped }: RestoreOptions<'_>,
 ) -> Result<u64, RestoreError> {
     let bad = |why: BadBackup| RestoreError::Backup { source: why.into() };
     let mut parts = BackupReader::new(backup).map_err(bad)?;
@@ -72,19 +84,21 @@ pub(crate) fn restore_directory(
     let store_id = getrandom::u64().map_err(StorageFault::Random).map_err(at_path)?;
     let _cleanup = Cleanup(dir);
     let (database, mut keys) = (begin_database(dir)?, 0);
+    // No value may have the token 0.
+    let token_max = (floor.get() - 1).max(1);
     let end = loop {
         let pb::BackupResponse { entries, end } = parts.next().map_err(bad)?;
         if let Some(end) = end {
             break end;
         }
         keys += entries.len() as u64;
-        store_entries(&database, entries).map_err(at_path)?;
+        store_entries(&database, entries, token_max).map_err(at_path)?;
     };
     if keys != end.keys {
         return Err(bad(BadBackup::KeyCount { found: keys, expected: end.keys }));
     }
     let highest = end.highest_token.max(end.floor.max(end.highest_prefix_floor).saturating_sub(1));
-    if floor.get() <= highest {
+    if floor.get() <= highest && !lowers_mistyped {
         return Err(RestoreError::Floor { floor, highest });
     }
     let of_backup = ClusterId::new(&end.cluster_id).map_err(|_| bad(BadBackup::Foreign));
@@ -96,7 +110,7 @@ pub(crate) fn restore_directory(
         (number::COMMITS, 1),
         (number::REVISION, first_revision),
         (number::FIRST_REVISION, first_revision),
-        (number::HIGHEST_TOKEN, end.highest_token),
+        (number::HIGHEST_TOKEN, end.highest_token.min(token_max)),
         (number::FLOOR, floor.get()),
     ];
     let committed = database.begin_write().map_err(StorageFault::from).and_then(|txn| {
@@ -125,12 +139,17 @@ impl Drop for Cleanup<'_> {
 }
 
 /// Stores the values, and sets each resource's high-water mark from its newest value. The last
-/// transaction makes them durable.
-fn store_entries(database: &Database, entries: Vec<pb::BackupEntry>) -> Result<(), StorageFault> {
+/// transaction makes them durable. Tokens above `token_max` are lowered.
+fn store_entries(
+    database: &Database,
+    entries: Vec<pb::BackupEntry>,
+    token_max: u64,
+) -> Result<(), StorageFault> {
     let txn = database.begin_write()?;
     let (mut tables, answer) = (Tables::open(&txn)?, StoredAnswer::Nothing.to_bytes());
     for pb::BackupEntry { resource, entry, creator } in entries {
         let pb::Entry { key, value, version, token } = entry.unwrap_or_default();
+        let token = token.min(token_max);
         let known = tables.marks.get(&*resource)?.map(|row| (row.value().0, row.value().2));
         let (highest, revision) = known.unwrap_or_default();
         tables.marks.insert(

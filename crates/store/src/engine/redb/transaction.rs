@@ -3,7 +3,7 @@
 use leasehold_types::{Caller, MutationKind};
 use redb::{ReadableTable, Table, Value as _, WriteTransaction};
 
-use super::prune::prune;
+use super::prune::{lower_prefix_floors, prune};
 use super::reserve::Reserve;
 use super::tables::{
     MarkRow, OWNERS, OwnerRow, Tables, ValueKey, ValueRow, decode_record, name, number,
@@ -117,6 +117,9 @@ impl<'txn> Transaction<'txn> {
             self.has_pruned |= has_changed;
             self.has_deleted |= pruned.deleted > 0;
             result.get_or_init(|| pruned);
+        }
+        if let Request::LowerFloor(lower) = request {
+            lower_prefix_floors(&mut self.group, lower)?;
         }
         self.has_deleted |= request.mutations().iter().any(|it| it.kind == MutationKind::Delete);
         self.needs_checkpoint |=
