@@ -2,7 +2,7 @@
 //
 // Go's monotonic clock is not enough. On Linux it stops while the machine is suspended, and a time service can slow it
 // by 8 %. So a [Reading] has three clocks: MONOTONIC, MONOTONIC_RAW, which no time service adjusts, and BOOTTIME, which
-// is MONOTONIC plus the suspended time.
+// is MONOTONIC plus the suspended time. Other systems have fewer clocks, so they use one clock for several fields.
 package clock
 
 import (
@@ -31,16 +31,15 @@ func Now() Reading {
 	return now
 }
 
-// readPortable takes the wall-clock time as the boot clock, because Go's monotonic clock stops while a Mac sleeps. A
-// step of the wall-clock time can only add to [Reading.Since], so it can end a lease early. However, a backward step can
-// hide part of a system sleep in the same interval.
+// readPortable takes the wall-clock time as the boot clock, because Go's monotonic clock may stop while the machine
+// is suspended. A step of the wall-clock time can only add to [Reading.Since], so it can end a lease early. However, a
+// backward step can hide part of a suspension in the same interval.
 func readPortable() Reading {
 	now := time.Now()
 	return Reading{monotonic: now.Sub(start), raw: now.Sub(start), boot: now.Round(0).Sub(start.Round(0))}
 }
 
-// SetPortable makes [Now] use only package time, as on macOS and Windows. It is for tests, because testing/synctest
-// cannot fake the other clocks of Linux.
+// SetPortable makes [Now] use only package time. It is for tests, because testing/synctest cannot fake the other clocks.
 func SetPortable(on bool) { isPortable.Store(on) }
 
 // Suspend moves the boot clock forward, as if the machine had slept. It is for tests.
