@@ -1,5 +1,5 @@
-//! Tests of the options for jobs (`--hold-at-least`, `--max-run`, `--kill-after`, `--again`), and
-//! of `lock` inside `lock`.
+//! Tests of the options for jobs (`--hold-at-least`, `--max-run`, `--kill-after`, `--again`), of
+//! `revoke`, and of `lock` inside `lock`.
 
 use std::fs;
 use std::process::{Child, Output};
@@ -332,6 +332,65 @@ async fn the_job_of_a_nested_lock_is_killed_immediately_when_the_outer_lease_is_
     force_release(&cluster, "outer", &outer.line("token", 1));
     assert_eq!(outer.status(), Some(76));
     wait_for("the inner job to end", || (!is_running(job)).then_some(()));
+}
+
+#[tokio::test]
+async fn a_revoked_program_stops_gracefully_before_its_successor_starts() {
+    let cluster = Cluster::start(3).await;
+    let saves = "leasehold data put r state saved && echo saved; exit";
+    let script = format!("trap '{saves}' TERM; echo token $LEASEHOLD_TOKEN; {FOREVER}");
+    let first = Job::start(&cluster, "elect r --again --ttl 1h --kill-after 10m", &script);
+    let token = first.line("token", 1);
+    let reads = format!("echo state $(leasehold data get r state); {script}");
+    let mut second = Job::start(&cluster, "lock r --wait 1h --ttl 1h --kill-after 10m", &reads);
+    wait_for("the successor", || text(&run(&cluster, "get r")).find("waits"));
+
+    let revoke = |token: &str| run(&cluster, &format!("revoke r --token {token} --reason moving"));
+    assert_eq!(text(&revoke(&token)).trim(), "revoked; the lease has ended");
+    assert_eq!(second.line("state", 1), "saved");
+    first.line("leasehold: the lease on r was revoked by an operator", 1);
+    assert_eq!(revoke(&token).status.code(), Some(76), "the lease has ended");
+    let history = text(&run(&cluster, "history r"));
+    let explanation = "revoked\n  Its holder released it. An operator revoked it: moving";
+    assert!(history.contains(explanation), "{history}");
+
+    assert!(revoke(&second.line("token", 1)).status.success());
+    assert_eq!(second.status(), Some(76));
+    first.line("token", 2);
+}
+
+#[tokio::test]
+async fn a_revoked_lease_cannot_be_renewed_and_blocks_others_until_its_deadline() {
+    let cluster = Cluster::start(1).await;
+    let code = |arguments: &str| run(&cluster, arguments).status.code();
+    for (name, kind) in [("one", ""), ("readers", " --shared"), ("pool", " --slots 1")] {
+        let acquire = format!("--output json acquire {name} --ttl 1h{kind}");
+        let lease: Value = serde_json::from_str(&text(&run(&cluster, &acquire))).unwrap();
+        let (token, id) = (&lease["token"], lease["request_id"].as_str().unwrap());
+        assert_eq!(code(&format!("revoke other --token {token} --reason test")), Some(1));
+        assert_eq!(code(&format!("renew {name} --request-id {id}")), Some(0));
+        for _ in 0..2 {
+            assert_eq!(
+                code(&format!("revoke {name} --token {token} --reason a --no-wait")),
+                Some(0)
+            );
+        }
+        assert_eq!(code(&format!("renew {name} --request-id {id}")), Some(76), "{name}");
+        assert!(text(&run(&cluster, &format!("get {name}"))).contains("revoked"));
+        assert_eq!(code(&acquire), Some(75), "{name}");
+        assert_eq!(code(&format!("release {name} --request-id {id}")), Some(0));
+        assert_eq!(code(&acquire), Some(0), "{name}");
+    }
+
+    // This holder is paused, so it hears nothing.
+    let script = format!("echo token $LEASEHOLD_TOKEN; {FOREVER}");
+    let paused = Job::start(&cluster, "lock r --ttl 8s", &script);
+    let token = paused.line("token", 1);
+    pause(Pid::from_child(&paused.process));
+    assert_eq!(code(&format!("revoke r --token {token} --reason paused")), Some(0));
+    assert_eq!(code("acquire r"), Some(0));
+    let history = text(&run(&cluster, "history r"));
+    assert!(history.contains("It ended at its deadline. An operator revoked it"), "{history}");
 }
 
 #[tokio::test]

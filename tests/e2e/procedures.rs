@@ -1,7 +1,7 @@
 //! A model-based test of an operator's procedures beside live holders, with real processes.
 //!
 //! * Once the store must refuse a token, it never accepts that token.
-//! * The store refuses no live holder, unless a command has said so.
+//! * The store refuses no live holder, unless a command has said so. `status` then names the lease.
 //! * A command exits with 0 only if it did what was asked. A refused command changes nothing.
 //!
 //! To add a step, add a variant of [`Event`] or [`Command`], and use it in [`SCRIPTS`].
@@ -56,7 +56,16 @@ const SCRIPTS: &[&[Step]] = &[
         Do(&[EmptyStore]),
         Run(BackUpStore, &[]),
         Run(RestoreStore, &[]),
+        Run(RevokeRefused, &[]),
         Do(&[AcquireExclusive, Write]),
+    ],
+    &[
+        Do(&[AcquireShared, AcquireShared, AcquireSlot, Write]),
+        Run(CorrectFloor(None), &[AcquireExclusive]),
+        Run(RevokeRefused, &[]),
+        Do(&[AcquireShared, AcquireOrders, Write]),
+        Run(CorrectFloor(Some("order/")), &[AcquireOrders, WriteLate]),
+        Run(RevokeRefused, &[]),
     ],
     &[
         Do(&[AcquireSlot, Write]),
@@ -115,6 +124,10 @@ const REQUIRED_STATES: &[&str] = &[
     "a backup of an unbound store is refused",
     "a restore locks out a holder",
     "a restore brings back values",
+    "status names a refused lease",
+    "a revocation covers two readers",
+    "a mistyped floor is lowered",
+    "a mistyped prefix floor is lowered",
     "a restore is refused for a bound store",
     "a cluster is restored",
     "init binds with a grace period",

@@ -76,11 +76,13 @@ def test_the_curl_script_survives_a_paused_node_and_stops_after_a_loss_or_a_sign
         gate.touch()
         return job.wait(), steps.read_text().split()
 
-    def force_release(_):
-        cluster.run("force-release", "jobs/report", "--token", (directory / "token").read_text(), "--reason", "test")
+    for command in ["force-release"], ["revoke", "--no-wait"]:
 
-    outcome = in_first_step("lost", force_release)
-    assert outcome == (76, ["1"]), f"after a loss: {outcome}"
+        def take_away(_):
+            cluster.run(*command, "jobs/report", "--token", (directory / "token").read_text(), "--reason", "test")
+
+        outcome = in_first_step(command[0], take_away)
+        assert outcome == (76, ["1"]), f"after {command[0]}: {outcome}"
     for number in signal.SIGHUP, signal.SIGINT, signal.SIGTERM:
 
         def interrupt(job):

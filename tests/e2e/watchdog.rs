@@ -185,7 +185,7 @@ fn a_duplicate_deadline_message_does_not_extend_the_deadline() {
 fn a_suspended_process_group_is_killed_when_the_lease_is_lost() {
     let (mut watchdog, pids) = Watchdog::start_job(LONG_TTL);
     watchdog.send(&json!({"Signal": Signal::STOP.as_raw()}));
-    watchdog.send(&json!("Stop"));
+    watchdog.send(&json!({"Stop": "LeaseLost"}));
     assert_eq!(watchdog.receive()["Finished"]["stopped"], "LeaseLost");
     assert!(none_runs(&pids));
 }

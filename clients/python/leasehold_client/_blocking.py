@@ -336,7 +336,7 @@ class FencedStore(BaseFencedStore):
     This object keeps its lease from being garbage collected.
 
     Each method can raise:
-        StaleToken: The store has seen a newer lease. Nothing was written.
+        StaleToken: The store has refused the token as too old. Nothing was written. It is a `LeaseLost`.
         VersionMismatch: A key does not have its `expected_version`. Nothing was written.
         LeaseLost: The client already knows that the lease is over. Nothing was written.
         Unavailable: No response came in time. A write may still be applied, but never after a later one. Under a

@@ -49,10 +49,6 @@ class Held(Refused):
     """
 
 
-class StaleToken(Refused):
-    """The store has seen the token of a newer lease. Nothing was written. Stop the work."""
-
-
 class VersionMismatch(Refused):
     """A key does not have its `expected_version`. Nothing was written. Read the key again."""
 
@@ -63,3 +59,10 @@ class Unavailable(Error):
 
 class LeaseLost(Error):
     """The lease is permanently lost, and another client may hold the resource. Stop the work."""
+
+
+class StaleToken(LeaseLost, Refused):
+    """The store has refused the token as too old, so the lease is lost. Nothing was written. Stop the work.
+
+    The reason is "STALE_TOKEN" if the store has seen a newer lease, or "BELOW_FLOOR" if it was restored since the grant.
+    """

@@ -6,7 +6,7 @@ from ._arguments import Request, Settings, ShardsRequest
 from ._values import Grant, Mutation
 
 _T = TypeVar("_T", covariant=True)
-_Holder: TypeAlias = tuple[str, int, str, int | None]
+_Holder: TypeAlias = tuple[str, int, str, int | None, bool]
 _Status: TypeAlias = tuple[str, _Holder | None, int, int]
 _Entry: TypeAlias = tuple[str, bytes, int, int]
 

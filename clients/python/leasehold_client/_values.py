@@ -18,12 +18,14 @@ class Holder:
         token: The fencing token of its lease.
         note: The holder's note, such as its address. Empty if there is none.
         slot: The number of its slot, or None for other kinds of leases.
+        revoked: Whether an operator has revoked its lease, which therefore ends soon. `observe` does not report this.
     """
 
     name: str
     token: int
     note: str
     slot: int | None
+    revoked: bool = False
 
 
 @dataclass(frozen=True)

@@ -90,12 +90,12 @@ impl Request {
     }
 }
 
-/// Name, token, note and slot.
-type Holder = (String, u64, String, Option<u32>);
+/// Name, token, note, slot, and whether the lease is revoked.
+type Holder = (String, u64, String, Option<u32>, bool);
 
 fn holder(lease: &ClaimAnswer, note: &Note) -> Option<Holder> {
     let Standing::Held { token } = lease.standing else { return None };
-    Some((lease.holder.to_string(), token.get(), note.to_string(), lease.slot))
+    Some((lease.holder.to_string(), token.get(), note.to_string(), lease.slot, lease.is_revoked))
 }
 
 #[pyclass(frozen)]
@@ -222,7 +222,13 @@ impl Observer {
                 task.spawn(async move { observer.lock().await.next().await });
             }
             Ok(join(&mut task).await?.map(|leader| -> Holder {
-                (leader.holder.to_string(), leader.token.get(), leader.note.to_string(), slot)
+                (
+                    leader.holder.to_string(),
+                    leader.token.get(),
+                    leader.note.to_string(),
+                    slot,
+                    false,
+                )
             }))
         })))
     }

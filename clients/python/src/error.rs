@@ -52,11 +52,9 @@ pub(crate) fn to_python(failure: impl Into<Failure>) -> PyErr {
         Error::WaitOver(_) | Error::Refused(Refusal::Held { .. } | Refusal::InLockDelay { .. }) => {
             python::Held::new_err
         }
+        Error::Lost(reason) if reason.store_refusal().is_some() => python::StaleToken::new_err,
         Error::Lost(_) | Error::Refused(Refusal::Ended { .. } | Refusal::NotHolder { .. }) => {
             python::LeaseLost::new_err
-        }
-        Error::Store(StoreRefusal::StaleToken { .. } | StoreRefusal::BelowFloor { .. }) => {
-            python::StaleToken::new_err
         }
         Error::Store(StoreRefusal::VersionMismatch { .. }) => python::VersionMismatch::new_err,
         Error::Refused(_) | Error::Store(_) | Error::Denied(_) => python::Refused::new_err,

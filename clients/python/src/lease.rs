@@ -66,9 +66,7 @@ impl SharedGuard {
 
 impl Drop for SharedGuard {
     fn drop(&mut self) {
-        if let Some(guard) = self.guard.take().and_then(Arc::into_inner)
-            && guard.check().is_ok()
-        {
+        if let Some(guard) = self.guard.take().and_then(Arc::into_inner) {
             guard.leave();
         }
     }

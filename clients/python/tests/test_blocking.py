@@ -108,7 +108,7 @@ def test_an_observer_sees_each_leader_and_note(client, resource):
 
 
 def test_the_store_saves_values_and_refuses_a_stale_holder(cluster, client, resource):
-    with client.acquire(resource) as lease:
+    with pytest.raises(LeaseLost, match="the store refused"), client.acquire(resource) as lease:
         fenced = Store().fenced(lease)
         fenced.put("text", "größe")
         fenced.put("bytes", b"\xff")
@@ -120,8 +120,8 @@ def test_the_store_saves_values_and_refuses_a_stale_holder(cluster, client, reso
         for late in (lambda: fenced.put("text", "late"), lambda: fenced.get("text"), lambda: fenced.delete("text")):
             with pytest.raises(StaleToken, check=lambda refusal: refusal.reason == "STALE_TOKEN"):
                 late()
-    with pytest.raises(LeaseLost):
-        fenced.put("text", "late")
+        assert client.get(resource), "the resource stays reserved until the block ends"
+    assert not client.get(resource)
     assert cluster.run("data", "get", resource, "text").strip() == "later"
 
 

@@ -23,6 +23,11 @@ def test_the_test_cluster_overrides_endpoints_and_simulates_partitions_and_takeo
                 assert cluster.take_over(name).token > live.token
                 raises(LeaseLost, live.release)
 
+            with client.acquire("revoked", ttl=300) as lease:
+                cluster.revoke("revoked")
+                assert lease.wait_notice(60) and client.get("revoked")[0].revoked
+                store.fenced(lease).put("key", "saved")
+
             lease, short = client.acquire(resource, ttl=300, lock_delay=600), client.acquire("short", ttl=2)
             threads.submit(client.acquire, resource, ttl=300, wait=math.inf, lock_delay=600)
             while not client.list(resource)[0].queue_length:
@@ -30,7 +35,8 @@ def test_the_test_cluster_overrides_endpoints_and_simulates_partitions_and_takeo
             cluster.cut_off()
             store.fenced(lease).put("key", "value")
             rival = cluster.take_over(resource)
-            raises(StaleToken, lambda: store.fenced(lease).put("key", "late"))
+            assert isinstance(raises(LeaseLost, lambda: store.fenced(lease).put("key", "late")), StaleToken)
+            assert lease.should_stop() and raises(LeaseLost, lease.check)
             assert subprocess.call([os.environ["LEASEHOLD_BINARY"], "--timeout=1s", "get", resource]) == 69
             assert short.wait_lost(60)
             cluster.reconnect()

@@ -80,6 +80,7 @@ rpcs! {
         CONFIGURE = "Configure" Server(Admin);
         CLUSTER_BACKUP = "Backup" Server(Admin);
         TRANSFER_LEADER = "TransferLeader" Server(Admin);
+        REVOKE = "Revoke" Resource(Force);
         FORCE_RELEASE = "ForceRelease" Resource(Force);
     }
     "leasehold.admin.v1.DiagnosticsService": {

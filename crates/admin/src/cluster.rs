@@ -1,12 +1,14 @@
 //! Admin calls that any member can serve.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use leasehold_api::pb::admin::v1 as pb;
 use leasehold_api::pb::lease::v1::StatusRequest;
 use leasehold_api::pb::lease::v1::cluster_service_client::ClusterServiceClient;
+use leasehold_api::std_from_duration;
 use leasehold_client::Error as RequestError;
-use leasehold_client::internal::call_cluster;
+use leasehold_client::internal::{call_cluster, unreadable};
 use leasehold_net::Channel;
 use leasehold_types::{Fault, FencingToken, Refusal, Revision, Standing};
 use tonic::{Response, Status};
@@ -14,6 +16,9 @@ use tonic::{Response, Status};
 use crate::error::Error;
 use crate::handle::{Admin, AdminService};
 use crate::node::NodeReport;
+
+/// The longest pause between two checks whether a revoked lease has ended.
+const REVOCATION_POLL_MAX: Duration = Duration::from_secs(1);
 
 impl Admin {
     /// The settings of the cluster, with values in config file syntax.
@@ -27,6 +32,51 @@ impl Admin {
         let call =
             self.call_any_member(request, |mut to, it| async move { to.configure(it).await });
         Ok(call.await?.settings.into_iter().collect())
+    }
+
+    /// Takes a lease away safely: no renewal extends it any more, and its holder gets a stop
+    /// notice. `reason` goes to the node's log. Does not wait for the end of the lease.
+    ///
+    /// Returns the lease time until its deadline, or `None` if the lease has ended during this
+    /// call. For a shared token, that is the time of the oldest reader.
+    ///
+    /// # Errors
+    /// [`Refusal::NotHolder`] if the lease had ended before the call.
+    pub async fn revoke(
+        &self,
+        resource: &str,
+        token: FencingToken,
+        reason: &str,
+    ) -> Result<Option<Duration>, Error> {
+        // Read first, because a retry cannot tell whether an earlier attempt has ended the lease.
+        let request = revoke_request(resource, token, reason);
+        self.send_revoke(&request).await?.ok_or(Refusal::NotHolder { token })?;
+        self.send_revoke(&pb::RevokeRequest { validate_only: false, ..request }).await
+    }
+
+    /// Waits until no lease has this token. Needs the `force` permission, and no other. Fails if
+    /// the cluster does not respond within the timeout.
+    pub async fn await_end(&self, resource: &str, token: FencingToken) -> Result<(), Error> {
+        let (request, mut pause) =
+            (revoke_request(resource, token, "waiting"), REVOCATION_POLL_MAX / 64);
+        while self.send_revoke(&request).await?.is_some() {
+            self.config.runtime.sleep(pause).await;
+            pause = (pause + pause / 2).min(REVOCATION_POLL_MAX);
+        }
+        Ok(())
+    }
+
+    /// Returns the time that the lease has left, or `None` if it has ended. Attempts may run
+    /// concurrently, because the call is idempotent.
+    async fn send_revoke(&self, request: &pb::RevokeRequest) -> Result<Option<Duration>, Error> {
+        let attempt = |channel| async move {
+            match AdminService::new(channel).revoke(request.clone()).await.map_err(Into::into) {
+                Err(RequestError::Refused(Refusal::NotHolder { .. })) => Ok(None),
+                answer => Ok(Some(answer?.into_inner().ends_in.unwrap_or_default())),
+            }
+        };
+        let ends_in = call_cluster(&self.client()?, attempt).await?;
+        Ok(ends_in.map(|it| std_from_duration("ends_in", &it)).transpose().map_err(unreadable)?)
     }
 
     /// Ends the lease of another client. `reason` goes to the node's log. With `work_stopped` the
@@ -108,4 +158,10 @@ impl Admin {
         };
         call_cluster(&self.client()?, attempt).await?
     }
+}
+
+/// A request that only reads the lease.
+fn revoke_request(resource: &str, token: FencingToken, reason: &str) -> pb::RevokeRequest {
+    let (resource, reason) = (resource.to_owned(), reason.to_owned());
+    pb::RevokeRequest { resource, token: token.get(), reason, validate_only: true }
 }

@@ -208,7 +208,8 @@ impl Admin {
         let before = node.report.applied_index;
         let committed = self.test_commit(node.channel.clone()).await;
         // A follower may first have to finish a slow fsync.
-        let until = self.now() + Duration::from_micros(FSYNC_HANG_US);
+        let committed_at = self.now();
+        let until = committed_at + Duration::from_micros(FSYNC_HANG_US);
         let why = loop {
             // Refresh the status even after a failure, because the commit may have waited for an
             // election.
@@ -218,7 +219,11 @@ impl Admin {
                 break format!("its disk has not synced for {}s", report.sync_us / 1_000_000);
             } else if report.applied_index > before {
                 let last_token = (report.revision >= revision).then_some(report.last_token);
-                return Ok(Commit { took, last_token });
+                // Even the leader's status can trail the response. Without the last token, the
+                // stores cannot be checked.
+                if last_token.is_some() || self.now() > committed_at + straggler_wait(took) {
+                    return Ok(Commit { took, last_token });
+                }
             } else if self.now() > until {
                 break format!("its log is stuck at entry {before}");
             }

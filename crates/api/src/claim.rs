@@ -82,6 +82,7 @@ pub fn lease_from_answer(claim: &ClaimAnswer) -> Option<pb::Lease> {
         note: String::new(),
         principal: String::new(),
         slots,
+        is_revoked: claim.is_revoked,
     })
 }
 
@@ -135,6 +136,7 @@ pub fn answer_from_claim(claim: &pb::Claim) -> Result<ClaimAnswer, BadField> {
             valid_for_ms: valid_for_from_wire(waiting.valid_for.as_ref())?,
             proof: None,
             is_foreign: false,
+            is_revoked: false,
         }),
         None => Err(BadField::new("claim.standing", "nothing", "a lease or a waiting claim")),
     }
@@ -153,6 +155,7 @@ pub fn answer_from_lease(lease: &pb::Lease) -> Result<ClaimAnswer, BadField> {
         valid_for_ms: valid_for_from_wire(lease.valid_for.as_ref())?,
         proof: GrantProof::from_optional(&lease.proof)?,
         is_foreign: false,
+        is_revoked: lease.is_revoked,
     })
 }
 
@@ -175,6 +178,7 @@ pub fn event_to_wire(event: &Event) -> pb::Event {
         EventKind::Granted { token, ttl, .. } => (pb::EventKind::Granted, Some(token), Some(ttl)),
         EventKind::Queued { ttl, .. } => (pb::EventKind::Queued, None, Some(ttl)),
         EventKind::NoteSet { token } => (pb::EventKind::NoteSet, token, None),
+        EventKind::Revoked { token } => (pb::EventKind::Revoked, Some(token), None),
         EventKind::Ended { token, why } => match why {
             EndReason::Released | EndReason::Forced | EndReason::Cancelled => {
                 (pb::EventKind::Released, token, None)

@@ -45,7 +45,8 @@ pub enum Error {
     /// The acquire was aborted, because [`Client::close`](crate::Client::close) was called.
     #[error("the client is closed, so it cannot acquire leases; create a new client")]
     Closed,
-    /// The lease had ended before the call, so the request was not applied.
+    /// The lease had ended before the call, or the store has refused its token. The request was not
+    /// applied.
     #[error(
         "the lease is lost ({0}), so another client may hold the resource; acquire a new lease"
     )]
@@ -74,7 +75,11 @@ impl Error {
             Self::Denied(refusal) => refusal.into(),
             Self::Fault(fault) => fault.into(),
             Self::WaitOver(over) => return over.metadata(),
-            Self::Closed | Self::Lost(_) => return HashMap::new(),
+            Self::Lost(reason) => match reason.store_refusal() {
+                Some(refusal) => refusal.into(),
+                None => return HashMap::new(),
+            },
+            Self::Closed => return HashMap::new(),
         };
         problem.metadata()
     }
@@ -90,7 +95,10 @@ impl Error {
             Self::Fault(fault) => fault.codes(),
             Self::WaitOver(_) => Refusal::WaitOver.codes(),
             Self::Closed => return ("CLOSED", exit_code::OTHER),
-            Self::Lost(_) => return ("LEASE_LOST", exit_code::LEASE_LOST),
+            Self::Lost(reason) => match reason.store_refusal() {
+                Some(refusal) => refusal.codes(),
+                None => return ("LEASE_LOST", exit_code::LEASE_LOST),
+            },
         };
         (reason, exit_code)
     }
@@ -177,6 +185,19 @@ pub enum LostReason {
     /// The validity ran out after [`max_hold`](crate::AcquireBuilder::max_hold).
     #[error("it was not renewed after its max_hold")]
     MaxHold,
+    /// The validity ran out after an operator had revoked the lease.
+    #[error("an operator revoked it")]
+    Revoked,
+    /// A store refused the token, because it has seen that of a newer lease. The fields are those
+    /// of [`StoreRefusal::StaleToken`].
+    #[error("the store refused its token {token}, because it has seen token {mark_token}")]
+    #[expect(missing_docs, reason = "the refusal explains the fields")]
+    StaleToken { token: u64, mark_token: u64, mark_sequence: u64 },
+    /// A store refused the token, because it was restored, adopted or pruned after the grant. The
+    /// fields are those of [`StoreRefusal::BelowFloor`].
+    #[error("the store refused its token {token}, because it accepts only {floor} or higher")]
+    #[expect(missing_docs, reason = "the refusal explains the fields")]
+    BelowFloor { token: u64, floor: u64 },
     /// The cluster reported that the lease has ended.
     #[error("the cluster ended the lease: {0}")]
     Ended(EndReason),
@@ -186,6 +207,39 @@ pub enum LostReason {
     /// This process released the lease, dropped its guard or closed its client.
     #[error("this process released the lease")]
     Released,
+}
+
+impl LostReason {
+    /// The loss that `error` proves, if a store has refused a token as too old. A refused sequence
+    /// number is no loss.
+    pub(crate) const fn from_store(error: &Error) -> Option<Self> {
+        match *error {
+            Error::Store(StoreRefusal::StaleToken { token, mark_token, mark_sequence }) => {
+                Some(Self::StaleToken { token, mark_token, mark_sequence })
+            }
+            Error::Store(StoreRefusal::BelowFloor { token, floor }) => {
+                Some(Self::BelowFloor { token, floor })
+            }
+            _ => None,
+        }
+    }
+
+    /// The store's refusal, if that is how the lease was lost.
+    pub const fn store_refusal(self) -> Option<StoreRefusal> {
+        match self {
+            Self::StaleToken { token, mark_token, mark_sequence } => {
+                Some(StoreRefusal::StaleToken { token, mark_token, mark_sequence })
+            }
+            Self::BelowFloor { token, floor } => Some(StoreRefusal::BelowFloor { token, floor }),
+            _ => None,
+        }
+    }
+
+    /// Whether the claim stays until the application ends it, or until its validity runs out. After
+    /// a store's refusal, other threads may still work, so the resource must not be freed early.
+    pub(crate) fn keeps_claim(self) -> bool {
+        self.store_refusal().is_some()
+    }
 }
 
 /// The fault for a request that may have been applied.

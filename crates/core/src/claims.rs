@@ -6,7 +6,7 @@
 //! choose many with the same hash. So each process has its own hash seed, and no result may depend
 //! on the order of a table.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use core::ops::Bound;
 
 use hashbrown::HashMap;
@@ -32,6 +32,9 @@ pub(crate) struct Claims {
     pub(crate) names: Names,
     /// The lock-delays by token and age, so that a forced release need not search for them.
     pub(crate) lock_delays: BTreeMap<(FencingToken, Revision), Handle>,
+    /// The tokens of the revoked leases. The flag is not in the claims, because one token can have a
+    /// million readers.
+    pub(crate) revoked: BTreeSet<FencingToken>,
     pub(crate) by_caller: HashMap<Caller, CallerUsage>,
     /// The sum of [`Claim::bytes`].
     pub(crate) bytes: u64,
@@ -84,6 +87,11 @@ impl Claims {
         self.by_token.find(&self.slab, &token)
     }
 
+    #[inline(always)]
+    pub(crate) fn is_revoked(&self, claim: &Claim) -> bool {
+        !self.revoked.is_empty() && claim.token().is_some_and(|token| self.revoked.contains(&token))
+    }
+
     /// The number of a caller's claims, and their bytes.
     pub(crate) fn quota_usage(&self, caller: Caller) -> (u64, u64) {
         self.by_caller.get(&caller).map_or((0, 0), |usage| (usage.claims, usage.bytes))
@@ -114,9 +122,10 @@ impl Claims {
     pub(crate) fn fits(&self, resource: &Resource, kind: LeaseKind) -> bool {
         match kind {
             LeaseKind::Exclusive => resource.oldest().is_none(),
-            LeaseKind::Shared => {
-                resource.oldest().is_none_or(|handle| self.get(handle).kind() == LeaseKind::Shared)
-            }
+            // A new reader must not join revoked readers, because it would get their token.
+            LeaseKind::Shared => resource.oldest().is_none_or(|handle| {
+                self.get(handle).kind() == LeaseKind::Shared && !self.is_revoked(self.get(handle))
+            }),
             LeaseKind::Slot { of } => resource.occupant_count() < of.get() as usize,
         }
     }
@@ -230,6 +239,9 @@ impl Claims {
                 && self.by_token.find(&self.slab, &token).is_none()
             {
                 self.by_token.insert(&self.slab, next, &token);
+            }
+            if !self.revoked.is_empty() && self.by_token.find(&self.slab, &token).is_none() {
+                self.revoked.remove(&token);
             }
         }
         let may_grant_next = resource.waiting() > 0 && !resource.is_held_exclusively();

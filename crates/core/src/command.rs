@@ -48,6 +48,14 @@ pub enum Command {
         /// get the same token while the group exists.
         up_to: Revision,
     },
+    /// Freezes the deadlines of the leases with this token. Their holders can still release them.
+    /// No lease ends early, so a holder that hears nothing is safe (C1).
+    Revoke {
+        /// The resource that the operator believes the token belongs to.
+        resource: ResourceName,
+        /// The token of one lease, or of all readers of the resource.
+        token: FencingToken,
+    },
     /// Ends a claim, waiting or held, by its request id. An unknown id is remembered as ended, so
     /// that a late `Acquire` with this id is refused.
     Cancel {
@@ -108,9 +116,9 @@ impl Command {
                 names + principal.as_str().len() + terms.note.as_str().len()
             }
             Self::Renew(renew) => Self::BASE_BYTES * (renew.tokens.len() + renew.requests.len()),
-            Self::Release { resource, .. } | Self::ReleaseRest { resource, .. } => {
-                resource.as_str().len()
-            }
+            Self::Release { resource, .. }
+            | Self::ReleaseRest { resource, .. }
+            | Self::Revoke { resource, .. } => resource.as_str().len(),
             Self::SetNote { note, author, .. } => {
                 let rules = author.iter().flat_map(|author| &author.may_hold);
                 note.as_str().len() + rules.map(|resources| 2 + resources.len()).sum::<usize>()
@@ -148,7 +156,8 @@ pub struct Outcome {
 /// The response to one command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// For `Acquire` and `SetNote`: the current state of the claim, which may wait or be held.
+    /// For `Acquire` and `SetNote`: the current state of the claim, which may wait or be held. For
+    /// `Revoke`: the oldest lease with the token.
     Claim(ClaimAnswer),
     /// For `Renew`: one item for each token, then one for each request id.
     Renewed(Vec<Result<ClaimAnswer, Refusal>>),

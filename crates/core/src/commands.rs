@@ -16,7 +16,7 @@ use crate::resource::Resource;
 use crate::state::LeaseState;
 
 /// The maximum number of leases, and of lock-delays, that one forced release ends. Ending a million
-/// in one entry would stall the leader.
+/// in one entry would stall the leader. It also limits the events of a revocation.
 const FORCED_ENDS_MAX: usize = 4_096;
 
 impl LeaseState {
@@ -227,8 +227,9 @@ impl LeaseState {
         })
     }
 
-    /// Sets the deadlines of live claims to one ttl from now. Responds with the current state of
-    /// each claim, because the client may have missed an earlier response or event.
+    /// Sets the deadlines of live claims to one ttl from now, except those of revoked leases.
+    /// Responds with the current state of each claim, because the client may have missed an earlier
+    /// response or event.
     pub(crate) fn renew(&mut self, renew: &Renew, counted: &mut Renewals) -> Answer {
         let Renew { tokens, requests, caller } = renew;
         let mut answers = Vec::with_capacity(tokens.len() + requests.len());
@@ -275,6 +276,9 @@ impl LeaseState {
 
     fn renew_claim(&mut self, handle: Handle, counted: &mut Renewals) -> ClaimAnswer {
         let claim = self.claims.get(handle);
+        if self.claims.is_revoked(claim) {
+            return self.answer(handle);
+        }
         if let Phase::Held { since, .. } = claim.phase {
             // A lease granted from the queue starts with less than its ttl, so lateness is measured
             // from the grant.
@@ -317,17 +321,71 @@ impl LeaseState {
         if let Some(caller) = caller {
             self.check_token(token, caller, handle)?;
         }
-        let actual = &self.claims.get(handle).resource;
-        if actual != resource {
-            let (asked, actual) = (resource.clone(), Some(actual.clone()));
-            return Err(Refusal::WrongResource { token, asked, actual });
-        }
+        self.check_resource(resource, token, handle)?;
         if caller.is_none() {
             return Ok(self.end_leases(token, work_stopped, self.counters.revision, events));
         }
         let removed = self.end(handle, EndReason::Released, work_stopped, events);
         self.grant_next_after(&removed, events);
         Ok(Answer::Released { was_held: true })
+    }
+
+    #[inline(always)]
+    fn check_resource(
+        &self,
+        resource: &ResourceName,
+        token: FencingToken,
+        handle: Handle,
+    ) -> Result<(), Refusal> {
+        let actual = &self.claims.get(handle).resource;
+        if actual == resource {
+            return Ok(());
+        }
+        Err(Refusal::WrongResource { token, asked: resource.clone(), actual: Some(actual.clone()) })
+    }
+
+    /// The oldest lease with this token.
+    ///
+    /// # Errors
+    /// [`Refusal::NotHolder`] if all leases with the token have ended, [`Refusal::TokenNotFound`]
+    /// if it was never issued, and [`Refusal::WrongResource`] if it is for another resource.
+    pub fn lease_with_token(
+        &self,
+        resource: &ResourceName,
+        token: FencingToken,
+    ) -> Result<ClaimAnswer, Refusal> {
+        match self.claims.find_by_token(token) {
+            Some(handle) => {
+                self.check_resource(resource, token, handle).map(|()| self.answer(handle))
+            }
+            None if token < self.counters.next_token => Err(Refusal::NotHolder { token }),
+            None => Err(Refusal::TokenNotFound { token }),
+        }
+    }
+
+    /// Revokes the leases with this token. Readers beyond [`FORCED_ENDS_MAX`] get no event, and
+    /// learn of the revocation from their next renewal.
+    #[cold]
+    pub(crate) fn revoke(
+        &mut self,
+        resource: &ResourceName,
+        token: FencingToken,
+        events: &mut Vec<Event>,
+    ) -> Result<Answer, Refusal> {
+        let oldest = self.lease_with_token(resource, token)?;
+        if self.claims.revoked.insert(token) {
+            let handles: Vec<Handle> = match self.claims.resource(resource.as_str()) {
+                Some(readers) if oldest.kind == LeaseKind::Shared => {
+                    readers.leases().take(FORCED_ENDS_MAX).collect()
+                }
+                _ => Vec::from_iter(self.claims.find_by_token(token)),
+            };
+            for handle in handles {
+                let (revision, claim) = (self.next_revision(), self.claims.get(handle));
+                events.push(self.event(revision, claim, EventKind::Revoked { token }));
+            }
+        }
+        Ok(Answer::Claim(ClaimAnswer { is_revoked: true, ..oldest }))
     }
 
     /// Force-ends the leases and lock-delays with this token, after an operator has confirmed that
@@ -515,6 +573,7 @@ impl LeaseState {
             valid_for_ms: claim.deadline.since_ms(self.counters.now),
             proof: None,
             is_foreign: false,
+            is_revoked: self.claims.is_revoked(claim),
         }
     }
 }

@@ -98,6 +98,7 @@ impl LeaseState {
             && claims.iter().all(|(handle, claim)| self.is_found(handle, claim))
             && claims.deadlines.len() == claims.len()
             && claims.lock_delays.len() + claims.by_request.len() == claims.len()
+            && claims.revoked.iter().all(|token| claims.find_by_token(*token).is_some())
             && claims.by_caller.len() == used.len()
             && used.iter().all(|(caller, used)| claims.quota_usage(*caller) == *used)
             && claims.bytes == used.values().map(|(_, bytes)| bytes).sum::<u64>()

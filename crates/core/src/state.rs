@@ -138,15 +138,15 @@ impl LeaseState {
     }
 
     /// Whether a counter could overflow if this many commands are applied at `at`. Every command
-    /// takes a revision. Every claim, live or new, takes at most one token and three revisions: for
-    /// its grant, for its end and for the end of its lock-delay. At most two of these three events
-    /// happen in one batch.
+    /// takes a revision. Every claim, live or new, takes at most one token and four revisions: for
+    /// its grant, its revocation, its end and the end of its lock-delay. At most three of these
+    /// events happen in one batch.
     fn is_exhausted_by(&self, at: LeaseTime, commands: usize) -> bool {
         let (commands, claims) = (commands as u64, (self.claims.len() + commands) as u64);
         let Counters { revision, next_token, .. } = self.counters;
         at > NOW_MAX
             || next_token.get().checked_add(claims).is_none()
-            || revision.0.checked_add(commands + 2 * claims).is_none()
+            || revision.0.checked_add(commands + 3 * claims).is_none()
     }
 
     fn forget_ended(&mut self) {
@@ -187,9 +187,9 @@ impl LeaseState {
             Command::Cancel { request, .. }
             | Command::Withdraw { request, .. }
             | Command::SetNote { request, .. } => self.claims.find_by_request(request),
-            Command::Release { token, .. } | Command::ReleaseRest { token, .. } => {
-                self.claims.find_by_token(*token)
-            }
+            Command::Release { token, .. }
+            | Command::ReleaseRest { token, .. }
+            | Command::Revoke { token, .. } => self.claims.find_by_token(*token),
             Command::Renew(_) | Command::Configure(_) | Command::Pulse => None,
         };
         self.expire_if_due(named, events);
@@ -229,6 +229,7 @@ impl LeaseState {
             Command::ReleaseRest { resource, token, work_stopped, up_to } => {
                 Ok(self.continue_forced_release(resource, *token, *work_stopped, *up_to, events))
             }
+            Command::Revoke { resource, token } => self.revoke(resource, *token, events),
             Command::Cancel { request, caller, connection, work_stopped } => {
                 Ok(self.cancel(request, (*caller, *connection), *work_stopped, events))
             }
@@ -283,6 +284,7 @@ impl LeaseState {
             if work_stopped { 0 } else { self.claims.get(handle).lock_delay_ms(self.counters.now) };
         // Read the principal first, because it is dropped with the caller's last claim.
         let principal = (lock_delay_ms > 0).then(|| self.claims.principal(handle));
+        let was_revoked = self.claims.is_revoked(self.claims.get(handle));
         let removed = self.claims.remove(handle);
         let claim = &removed.claim;
         self.remember(claim.request, why, (claim.caller, claim.connection), true);
@@ -297,6 +299,7 @@ impl LeaseState {
                 // The casts are lossless, because both values are at most a day.
                 ttl_ms: ttl_ms as u32,
                 lock_delay_ms: lock_delay_ms as u32,
+                was_revoked,
             };
         }
         events.push(event);
@@ -395,7 +398,7 @@ impl LeaseState {
         token
     }
 
-    fn next_revision(&mut self) -> Revision {
+    pub(crate) fn next_revision(&mut self) -> Revision {
         let next = self.counters.revision.0.checked_add(1);
         let next = next.expect("a batch that could exhaust revisions is refused");
         self.counters.revision = Revision(next);

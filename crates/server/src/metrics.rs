@@ -19,7 +19,7 @@ use crate::history::{History, end_of_lease};
 
 /// The reason labels of `ends_total`. The last one is for a claim that left the queue without a
 /// lease.
-const ENDS: [&str; 4] = ["released", "expired", "forced", "gave_up"];
+const ENDS: [&str; 5] = ["released", "expired", "forced", "revoked", "gave_up"];
 
 /// The metrics of one resource group.
 #[derive(Clone, Debug)]
@@ -27,7 +27,7 @@ struct Group {
     leases: i64,
     waiters: i64,
     grants: u64,
-    ends: [u64; 4],
+    ends: [u64; ENDS.len()],
     waits: Histogram,
     holds: Histogram,
 }
@@ -59,7 +59,7 @@ impl Recorder {
     pub(crate) fn new(node: Node, monitor: Arc<Monitor>, history: Arc<History>) -> Arc<Self> {
         let groups = monitor.prefixes.labels().map(|_| {
             let (waits, holds) = (Histogram::long(), Histogram::long());
-            Group { leases: 0, waiters: 0, grants: 0, ends: [0; 4], waits, holds }
+            Group { leases: 0, waiters: 0, grants: 0, ends: [0; ENDS.len()], waits, holds }
         });
         let counts = Mutex::new(Counts {
             groups: groups.collect(),
@@ -116,7 +116,7 @@ impl Recorder {
                 EventKind::Granted { .. } => (1, -i64::from(event.details.lasted_ms.is_some())),
                 EventKind::Ended { token: Some(_), .. } => (-1, 0),
                 EventKind::Ended { token: None, .. } => (0, -1),
-                EventKind::NoteSet { .. } => (0, 0),
+                EventKind::NoteSet { .. } | EventKind::Revoked { .. } => (0, 0),
             };
             group.leases += leases * step;
             group.waiters += waiters * step;
@@ -186,7 +186,12 @@ fn count_on_leader(group: &mut Group, event: &Event) {
         }
         (_, Some((_, end))) => {
             group.holds.observe(lasted);
-            group.ends[end as usize - ClaimState::Released as usize] += 1;
+            // A revoked lease does not count as expired, because its holder may be healthy.
+            let reason = match event.details.was_revoked && end != ClaimState::Forced {
+                true => ENDS.len() - 2,
+                false => end as usize - ClaimState::Released as usize,
+            };
+            group.ends[reason] += 1;
         }
         (EventKind::Ended { .. }, None) => group.ends[ENDS.len() - 1] += 1,
         _ => {}

@@ -259,7 +259,7 @@ impl Pipeline {
 }
 
 /// Redacts a refusal's details about a lease that the client may not inspect.
-fn redact_other_lease(context: &Context, mut refusal: Refusal) -> Refusal {
+pub(crate) fn redact_other_lease(context: &Context, mut refusal: Refusal) -> Refusal {
     let is_hidden = |resource: &ResourceName| !context.may(Permission::Inspect, resource.as_str());
     match &mut refusal {
         Refusal::Held { resource, by } if is_hidden(resource) => *by = None,

@@ -72,6 +72,9 @@ pub struct ClaimAnswer {
     pub proof: Option<GrantProof>,
     /// Whether a caller other than the owner renewed the lease by its token. Set only on servers.
     pub is_foreign: bool,
+    /// Whether an operator has revoked the lease. It stays valid for `valid_for_ms`, but no renewal
+    /// extends it.
+    pub is_revoked: bool,
 }
 
 impl ClaimAnswer {
@@ -135,6 +138,8 @@ pub struct EventDetails {
     pub ttl_ms: u32,
     /// For the end of a lease: the lock-delay that begins now.
     pub lock_delay_ms: u32,
+    /// For the end of a lease: whether it was revoked.
+    pub was_revoked: bool,
 }
 
 /// What happened to a claim.
@@ -160,6 +165,11 @@ pub enum EventKind {
     NoteSet {
         /// The fencing token, if the claim is a lease.
         token: Option<FencingToken>,
+    },
+    /// An operator revoked the lease. It is still held.
+    Revoked {
+        /// The lease's fencing token.
+        token: FencingToken,
     },
     /// The claim ended.
     Ended {

@@ -132,9 +132,9 @@ table! {
         } => "NOT_HOLDER", FailedPrecondition, LEASE_LOST, NOT_APPLIED, NEVER;
         /// The lease with this token belongs to another principal.
         ///
-        /// Use the claim's request id, or `leasehold force-release`.
+        /// Use the claim's request id, or `leasehold revoke`.
         #[error("the lease with token {token} belongs to another client; use the request id of the \
-                 claim, or ask for a forced release")]
+                 claim, or ask an operator to revoke the lease")]
         NotOwner {
             /// The token in the request.
             token: FencingToken,
@@ -151,7 +151,7 @@ table! {
         /// This cluster has never issued the token.
         ///
         /// Check the token and the endpoints.
-        #[error("this cluster never issued token {token}; use the token of your lease")]
+        #[error("this cluster never issued token {token}; use the token of the lease")]
         TokenNotFound {
             /// The token in the request.
             token: FencingToken,
@@ -220,7 +220,7 @@ table! {
 fn advice_for(asked: &ResourceName) -> String {
     match resource_of_slot(asked.as_str()).is_some() {
         true => format!("{asked} is a slot, so specify its resource"),
-        false => format!("use the token of your lease on {asked}"),
+        false => format!("use the token of the lease on {asked}"),
     }
 }
 

@@ -266,7 +266,8 @@ function refresh() {
 
 // ---- Resources ----
 
-const isLost = claim => claim.state === 'expired' || claim.state === 'forced';
+const isLost = claim => ['expired', 'revoked', 'forced'].includes(claim.state);
+const wasTaken = claim => claim.state === 'revoked' || claim.state === 'forced';
 const isOutdated = () => !answers.list?.has_leader || Boolean(problems.list);
 const isLate = lease =>
   lease.state === 'held' && !isOutdated() && lease.end_ms - now() < lease.ttl_ms / 3;
@@ -549,7 +550,7 @@ function drawBar({ lease, merged, others, y, height, ...bar }, scale, areStairs)
     isSilent && rect('silence', silence, right, y, height),
     lease.since_ms >= scale.from && rect('edge', left, left + 3, y, height, 1.5),
     lease.state === 'expired' && rect('expiry', right - 3, right, y, height, 1),
-    lease.state === 'forced' && rect('forced', right - 3, right, y - 2, height + 4, 1),
+    wasTaken(lease) && rect('forced', right - 3, right, y - 2, height + 4, 1),
     title && text(place.style, place.x, middle, svg('tspan.bold', title),
       hasToken && svg('tspan', { dx: 6 }, token)),
     isSilent && fits('no renewal', silence) && text('middle.bold.warning',
@@ -557,8 +558,8 @@ function drawBar({ lease, merged, others, y, height, ...bar }, scale, areStairs)
     remark && fits(remark, left) && text('on-bar.end', right - 9, middle, remark),
     isLost(lease) && areStairs
       ? text('end.bold.warning', Math.max(right - 6, 48), y + height + 10, lease.state)
-      : lease.state === 'forced' && fits('forced', left)
-        && text('end.bold.ink', right - 9, middle, 'forced'));
+      : wasTaken(lease) && fits(lease.state, left)
+        && text('end.bold.ink', right - 9, middle, lease.state));
 }
 
 function shorten(content, room) {
@@ -977,6 +978,7 @@ function eventsOf(row) {
     const title = {
       released: `${holder} released its lease`,
       expired: `The lease of ${holder} expired`,
+      revoked: `The lease of ${holder} was revoked`,
       forced: `The lease of ${holder} was released by force`,
     }[state];
     const delay = lease.lock_delay_ms && `It had a lock-delay of ${span(lease.lock_delay_ms)}.`;
@@ -1031,13 +1033,14 @@ function resourcePanel(row) {
   const events = eventsOf(row);
   const obstacle = !row.held.length ? 'No client holds this resource.'
     : !row.mayForce ? 'You need the “force” permission.' : isOutdated() && 'This needs a leader.';
+  const ifBlocked = obstacle ? { disabled: '', title: obstacle } : {};
   return [
     html('header.line', html('h2', html('code', row.name)),
       row.kind && html('span.tag', row.kind === 'slot' ? count(row.slots, 'slot') : row.kind),
       button('', 'close', { 'aria-label': 'Close' }, '×')),
     html('footer.line', button('', 'copyLink', {}, 'Copy link'),
-      button('danger.right', 'askForce', obstacle ? { disabled: '', title: obstacle } : {},
-        'Force release…')),
+      button('right', 'askRevoke', ifBlocked, 'Revoke…'),
+      button('danger', 'askForce', ifBlocked, 'Force release…')),
     html('div', { 'data-key': row.name },
       problems.detail && section('No details', html('p', sentence(problems.detail.message))),
       view.at && section(`Held at ${moment(view.at)}`,
@@ -1130,10 +1133,12 @@ function ask(dialog, submit) {
 }
 
 /** The dialog captures the current tokens, so it can never end the lease of a later holder. */
-function askForce() {
+function askToEnd({ action, title, effect, result }) {
   const { name: resource, held } = selectedRow();
+  $('#end-title').textContent = $('#end-submit').textContent = title;
+  $('#end-effect').textContent = effect;
   const tokens = [...new Set(held.map(lease => lease.token))];
-  $('#force-leases').replaceChildren(html('b', html('code', resource)), ...tokens.map(token => {
+  $('#end-leases').replaceChildren(html('b', html('code', resource)), ...tokens.map(token => {
     const leases = held.filter(lease => lease.token === token);
     const type = tokens.length > 1 ? 'radio' : 'hidden';
     return html('label.line', html('input', { type, name: 'token', value: token, required: '' }),
@@ -1142,12 +1147,24 @@ function askForce() {
         Token: fullToken(token), Slot: slotOf(leases[0]),
       }));
   }));
-  ask($('#force-dialog'), async ({ token, reason }) => {
-    await call('force-release', { resource, token, reason: reason.trim() });
-    toast(`The lease with token ${shortToken(token)} has ended.`);
+  ask($('#end-dialog'), async ({ token, reason }) => {
+    await call(action, { resource, token, reason: reason.trim() });
+    toast(`The lease with token ${shortToken(token)} ${result}.`);
     refreshHistory();
   });
 }
+
+const askRevoke = () => askToEnd({
+  action: 'revoke', title: 'Revoke', result: 'is revoked, and ends soon',
+  effect: 'The holder is told to stop, and cannot renew the lease. The lease ends when the holder '
+    + 'releases it, or at its deadline. It never overlaps with the next one.',
+});
+
+const askForce = () => askToEnd({
+  action: 'force-release', title: 'Force release', result: 'has ended',
+  effect: 'The lease ends immediately, but its holder may still be working. Only storage that checks '
+    + 'tokens refuses the holder’s late writes. Unless the holder is dead, revoke the lease instead.',
+});
 
 /** The link pins the time, so that it shows the same leases later. */
 async function copyLink() {
@@ -1176,6 +1193,7 @@ const goTo = (time, rangeMax = Infinity) => change({
 
 /** The handlers of `data-action`. Each gets the `data-` attributes of its element and the click. */
 const actions = {
+  askRevoke,
   askForce,
   copyLink,
   select: ({ value }) => change({ resource: value }),

@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `GET /api/health` | `Health` |
 //! | `GET /api/history` with `prefix` or `resource`, `from`, `to` | `History` |
+//! | `POST /api/revoke` with `resource`, `token`, `reason` | nothing |
 //! | `POST /api/force-release` with `resource`, `token`, `reason` | nothing |
 //!
 //! Only the web UI uses these paths, so they can change with every version.
@@ -107,7 +108,7 @@ impl From<BadField> for Rejection {
 }
 
 #[derive(Deserialize)]
-struct ForceRelease {
+struct Intervention {
     resource: String,
     token: String,
     reason: String,
@@ -174,13 +175,16 @@ impl UiServer {
                 let query = history_query(request.uri().query().unwrap_or(""))?;
                 Ok(json!(viewer.inspector.history(query).await?))
             }
-            (&Method::POST, "force-release") => {
+            (&Method::POST, action @ ("revoke" | "force-release")) => {
                 let bad = |why| BadField::new("body", why, "a resource, a token and a reason");
                 let asked =
                     serde_json::from_slice(request.body()).map_err(|it| bad(it.to_string()));
-                let ForceRelease { resource, token, reason } = asked?;
+                let Intervention { resource, token, reason } = asked?;
                 let token = FencingToken::from_wire(parse_number("token", &token)?)?;
-                viewer.admin.force_release(&resource, token, &reason, false).await?;
+                match action {
+                    "revoke" => _ = viewer.admin.revoke(&resource, token, &reason).await?,
+                    _ => _ = viewer.admin.force_release(&resource, token, &reason, false).await?,
+                }
                 Ok(json!({}))
             }
             _ => Err(missing()),

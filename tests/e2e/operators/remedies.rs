@@ -23,7 +23,12 @@ async fn remedy(cluster: &Cluster, code: i32, reason: &str) -> Vec<String> {
         findings.into_iter().next().filter(|it| exit == code && it["reason"] == reason)
     };
     let finding = eventually(reason, first).await;
-    let quoted = finding["remedy"].as_str().unwrap().split('`').skip(1).step_by(2);
+    let remedy = finding["remedy"].as_str().unwrap();
+    // A server in its own mount namespace does not see a later mount.
+    for sentence in remedy.split(". ").filter_map(|it| it.split_once("mount ")) {
+        assert!(sentence.1.contains("start"), "a mount needs a restart: {remedy}");
+    }
+    let quoted = remedy.split('`').skip(1).step_by(2);
     quoted.filter(|it| it.starts_with("leasehold ")).map(str::to_owned).collect()
 }
 
@@ -158,6 +163,37 @@ async fn suggested_fixes_repair_store_setting_and_limit_problems() {
     run_ok(&cluster, "cluster set claims_max 2").await;
     run_ok(&cluster, "acquire held --ttl 1h").await;
     repair(&cluster, 0, "NEAR_LIMIT").await;
+}
+
+#[tokio::test]
+async fn suggested_fixes_repair_a_mistyped_floor_setting_and_the_lease_that_it_has_shut_out() {
+    let mut cluster = Cluster::start(1).await;
+    let token = run_ok(&cluster, "acquire it's --ttl 1h").await;
+    let config = std::fs::read_to_string(&cluster.store().config).unwrap();
+    let restart_store = async |cluster: &mut Cluster, floor: u64| {
+        cluster.kill_store();
+        std::fs::write(&cluster.store().config, format!("floor = {floor}\n{config}")).unwrap();
+        cluster.start_store();
+        remedy(cluster, 69, "STORE_AHEAD").await.remove(0)
+    };
+    // The same mistake is also in a mark. The floor must be corrected first.
+    run_ok(&cluster, &format!("data fence typo --token {}", u64::MAX / 2)).await;
+    let lower = restart_store(&mut cluster, u64::MAX / 2).await;
+    let refused = cluster.cli(&Vec::from_iter(lower.split(' ').skip(1))).await;
+    assert!(format!("{refused:?}").contains("correct this setting"), "{refused:?}");
+    let lower = restart_store(&mut cluster, 0).await;
+    let late = cluster.cli(&["data", "fence", "it's", "--token", token.trim()]).await;
+    assert_eq!(late.status.code(), Some(73));
+    shell(&cluster, &lower).await;
+    let reset = remedy(&cluster, 69, "STORE_AHEAD").await.remove(0);
+    let holder = run_ok(&cluster, "acquire typo --ttl 1h").await;
+    let blocked = cluster.cli(&["data", "reset-mark", "typo", "--timeout=3s"]).await;
+    assert!(format!("{blocked:?}").contains("`leasehold revoke`"), "{blocked:?}");
+    run_ok(&cluster, &format!("release typo --token {}", holder.trim())).await;
+    shell(&cluster, &reset.replace("RESOURCE", "typo")).await;
+    shell(&cluster, &(remedy(&cluster, 1, "LEASE_REFUSED").await.remove(0) + " --no-wait")).await;
+    wait_until_resolved(&cluster, "LEASE_REFUSED").await;
+    run_ok(&cluster, "lock r -- leasehold data fence r").await;
 }
 
 #[tokio::test]

@@ -1,13 +1,15 @@
 //! The operator's commands. Each function checks what the help text of its command promises.
 
+use std::collections::BTreeSet;
 use std::process::Output;
 
-use leasehold_api::pb::store::v1::AdoptRequest;
 use leasehold_api::pb::store::v1::store_admin_service_client::StoreAdminServiceClient;
+use leasehold_api::pb::store::v1::{AdoptRequest, PruneRequest};
+use leasehold_types::RequestId;
 use prost::Message;
 use serde_json::Value;
 
-use super::model::{Cluster, Store};
+use super::model::{Cluster, Model, Store};
 use super::system::{Event, System};
 use crate::harness::wire;
 
@@ -16,13 +18,21 @@ const ANNOUNCEMENT: &str = "holders must acquire again";
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Command {
-    Init { grace_period_ms: Option<u64> },
+    Init {
+        grace_period_ms: Option<u64>,
+    },
     Adopt,
     Prune(&'static str),
     BackUpStore,
     RestoreStore,
     BackUpCluster,
-    RestoreCluster { holders_stopped: bool },
+    RestoreCluster {
+        holders_stopped: bool,
+    },
+    /// Sets a mistyped floor, for the store or for a prefix, and lowers it again.
+    CorrectFloor(Option<&'static str>),
+    /// Revokes the leases that `status` reports as refused. Their holders then release them.
+    RevokeRefused,
 }
 
 /// Runs a command if it is possible, and then checks the invariants.
@@ -42,6 +52,10 @@ pub(super) async fn run(system: &mut System<'_>, command: Command, meanwhile: &[
         (Command::RestoreCluster { holders_stopped }, _) if model.cluster_backup.is_some() => {
             restore_cluster(system, holders_stopped).await;
         }
+        (Command::CorrectFloor(prefix), Some(cluster)) if model.store_serves() => {
+            correct_floor(system, cluster, prefix, meanwhile).await;
+        }
+        (Command::RevokeRefused, _) if model.store_serves() => revoke_refused(system).await,
         _ => return,
     }
     system.check_invariants().await;
@@ -144,6 +158,7 @@ async fn adopt(system: &mut System<'_>, cluster: Cluster, meanwhile: &[Event]) {
     states.reach_if(has_holders, state);
     let (model, floor) = (&mut system.model, success(&output)["floor"].as_u64().unwrap());
     assert_eq!(says(&output, ANNOUNCEMENT), is_empty && cluster.has_granted, "{output:?}");
+    assert_eq!(says(&output, "has changed nothing"), was_bound, "{output:?}");
     if is_empty {
         model.announced = last_token;
     }
@@ -169,6 +184,11 @@ async fn prune(system: &mut System<'_>, prefix: &str, meanwhile: &[Event]) {
     let is_missed = pages > 1 && oldest.is_none() && oldest_now.is_some();
     states.reach_if(is_missed, "a listing misses the oldest lease");
     model.fence_off(|it| it.resource.starts_with(prefix) && it.token < floor);
+    delete_marks(system, prefix, floor);
+}
+
+fn delete_marks(system: &mut System<'_>, prefix: &str, floor: u64) {
+    let (states, model) = (system.states, &mut system.model);
     model.store.was_pruned = true;
     model.store.marks.retain(|name, token| {
         let is_old = name.starts_with(prefix) && *token < floor;
@@ -177,6 +197,59 @@ async fn prune(system: &mut System<'_>, prefix: &str, meanwhile: &[Event]) {
         states.reach_if(is_old && !has_data, "a prune deletes a mark");
         !is_old || has_data
     });
+}
+
+async fn correct_floor(
+    system: &mut System<'_>,
+    Cluster { id: cluster_id, .. }: Cluster,
+    prefix: Option<&str>,
+    meanwhile: &[Event],
+) {
+    let mut store = StoreAdminServiceClient::new(wire::channel(system.processes.stores[0].address));
+    let (floor, last_token) = (u64::MAX / 2, system.model.last_token());
+    if let Some(prefix) = prefix {
+        let request =
+            PruneRequest { prefix: prefix.into(), floor, cluster_id, page_token: String::new() };
+        store.prune(request).await.unwrap();
+        delete_marks(system, prefix, floor);
+    } else {
+        store.adopt(AdoptRequest { cluster_id, first_token: floor, database_id: 0 }).await.unwrap();
+    }
+    assert_refused(&system.cli("data lower-floor", &[]).await, 2, "pass --mistyped");
+    let output = system.cli("data lower-floor --mistyped", meanwhile).await;
+    assert!(success(&output)["from"] == floor && says(&output, ANNOUNCEMENT), "{output:?}");
+    system.states.reach(match prefix {
+        Some(_) => "a mistyped prefix floor is lowered",
+        None => "a mistyped floor is lowered",
+    });
+    let (model, prefix) = (&mut system.model, prefix.unwrap_or_default());
+    model.announced = last_token;
+    model.fence_off(|it| it.resource.starts_with(prefix) && it.token <= last_token);
+}
+
+async fn revoke_refused(system: &mut System<'_>) {
+    let Model { live, refused, .. } = &system.model;
+    let tokens =
+        BTreeSet::from_iter(live.iter().map(|it| it.token).filter(|it| refused.contains(it)));
+    let status = system.cli("status", &[]).await;
+    let report = String::from_utf8_lossy(&status.stdout);
+    assert_eq!(report.matches("LEASE_REFUSED").count(), tokens.len(), "{tokens:?}: {report}");
+    assert!(tokens.is_empty() || !status.status.success(), "{status:?}");
+    for token in tokens {
+        system.states.reach("status names a refused lease");
+        let leases = Vec::from_iter(system.model.live.iter().filter(|it| it.token == token));
+        system.states.reach_if(leases.len() > 1, "a revocation covers two readers");
+        let revoke = format!("revoke {} --token {token} --reason", leases[0].resource);
+        assert!(report.contains(&revoke), "{revoke}: {report}");
+        success(&system.cli(&format!("{revoke} refused --no-wait"), &[]).await);
+        while let Some(at) = system.model.live.iter().position(|it| it.token == token) {
+            let lease = &system.model.live[at];
+            let id = RequestId::from_slice(&lease.request_id).unwrap();
+            let renew = format!("renew {} --request-id {id}", lease.resource);
+            assert_refused(&system.cli(&renew, &[]).await, 76, "revoked");
+            system.end(at, true).await;
+        }
+    }
 }
 
 async fn back_up_store(system: &mut System<'_>) {
@@ -195,6 +268,7 @@ async fn restore_store(system: &mut System<'_>, cluster: Cluster) {
     let output = system.cli("data restore store.backup --config store.toml", &[]).await;
     system.start_daemons().await;
     let (states, model) = (system.states, &mut system.model);
+    model.refused.clear();
     if !model.store.is_unbound() {
         states.reach("a restore is refused for a bound store");
         return assert_refused(&output, 1, "already contains a store");

@@ -1,6 +1,6 @@
 //! What the holders and the operator know, from responses and from the commands' help texts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use leasehold_api::pb::lease::v1::Lease;
 
@@ -19,6 +19,8 @@ pub(super) struct Model {
     pub(super) stale: BTreeMap<String, u64>,
     /// A command has said that the store refuses the holders of all tokens up to this one.
     pub(super) announced: u64,
+    /// The tokens that the store has refused since its start.
+    pub(super) refused: BTreeSet<u64>,
 }
 
 #[derive(Clone, Default)]

@@ -6,7 +6,7 @@ use std::io;
 use std::net::SocketAddr;
 
 use leasehold_api::pb::lease::v1::ListRequest;
-use leasehold_api::pb::store::v1::{AdoptRequest, PruneRequest};
+use leasehold_api::pb::store::v1::{AdoptRequest, LowerFloorRequest, PruneRequest};
 use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -23,7 +23,9 @@ type Pauses = mpsc::UnboundedSender<(Vec<u8>, oneshot::Sender<()>)>;
 type Filter = fn(Vec<u8>) -> (Vec<u8>, bool);
 
 pub(super) fn node_filter(message: Vec<u8>) -> (Vec<u8>, bool) {
-    let Ok(list @ ListRequest { page_size: 1.., .. }) = ListRequest::decode(&message[..]) else {
+    // The token of a Revoke would also decode as a page size, but truncated.
+    let list = ListRequest::decode(&message[..]).ok().filter(|it| it.encode_to_vec() == message);
+    let Some(list @ ListRequest { page_size: 1.., .. }) = list else {
         return (message, false);
     };
     let is_first = list.page_token.is_empty();
@@ -32,6 +34,7 @@ pub(super) fn node_filter(message: Vec<u8>) -> (Vec<u8>, bool) {
 
 pub(super) fn store_filter(message: Vec<u8>) -> (Vec<u8>, bool) {
     let is_change = AdoptRequest::decode(&message[..]).is_ok_and(|it| !it.cluster_id.is_empty())
+        || LowerFloorRequest::decode(&message[..]).is_ok_and(|it| !it.cluster_id.is_empty())
         || PruneRequest::decode(&message[..]).is_ok_and(|it| !it.cluster_id.is_empty());
     (message, is_change)
 }

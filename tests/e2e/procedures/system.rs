@@ -118,6 +118,7 @@ impl<'a> System<'a> {
                 assert!(store.kill().unwrap());
                 store.wipe().unwrap();
                 self.model.store = Store::default();
+                self.model.refused.clear();
                 self.start_daemons().await;
             }
             Event::EmptyNode => {
@@ -161,7 +162,7 @@ impl<'a> System<'a> {
         self.model.live.push(lease);
     }
 
-    async fn end(&mut self, at: usize, work_stopped: bool) {
+    pub(super) async fn end(&mut self, at: usize, work_stopped: bool) {
         let lease = self.model.live.remove(at);
         let request = CancelRequest { request_id: lease.request_id.clone(), work_stopped };
         retry_until_definite(async || self.node.cancel(request.clone()).await).await.unwrap();
@@ -179,6 +180,8 @@ impl<'a> System<'a> {
             let is_live = model.holders().iter().any(|it| is_own(it) && it.token == token);
             assert!(!is_live, "the live holder of {name} is refused: {}", refusal.message());
             model.fence_off(|it| is_own(it) && it.token <= token);
+            let is_too_old = ["STALE_TOKEN", "BELOW_FLOOR"].contains(&&*wire::reason(&refusal));
+            model.refused.extend(is_too_old.then_some(token));
             return false;
         }
         assert!(model.stale.get(name) < Some(&token), "{name}: stale token {token} is accepted");

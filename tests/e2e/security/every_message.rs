@@ -182,6 +182,8 @@ fn table(leases: &Leases) -> Vec<Case> {
 
     // These requests change nothing even if they are allowed.
     let operators = "leasehold.admin.v1.AdminService";
+    let revoke = admin::RevokeRequest { resource: resource.clone(), ..Default::default() };
+    row(operators, "Revoke", revoke.encode_to_vec(), Permissions(&["force"], "t/owned"));
     let force = admin::ForceReleaseRequest { resource, ..Default::default() };
     row(operators, "ForceRelease", force.encode_to_vec(), Permissions(&["force"], "t/owned"));
     row(operators, "Ping", Vec::new(), AnyPermission);

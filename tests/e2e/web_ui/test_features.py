@@ -58,6 +58,22 @@ def test_a_forced_release_works_by_keyboard_and_appears_with_its_reason(browser,
     assert not cluster.is_held("deploy/web", token)
 
 
+def test_a_revoked_lease_stays_held_and_then_appears_with_its_reason(browser, cluster, ui):
+    token = cluster.acquire("deploy/api", "ci-2")
+    browser.open(ui.url)
+    browser.press("/", "deploy/api")
+    browser.wait_for_resources("deploy/api")
+    browser.press(DOWN, ENTER)
+    browser.wait_for_text("#panel .holder", "ci-2")
+    browser.tab_to("Revoke…")
+    browser.press(ENTER, "moving it", ENTER)
+    browser.wait_for_text("#toast", "is revoked")
+    assert cluster.is_held("deploy/api", token)
+    cluster.run("release", "deploy/api", "--token", token)
+    browser.wait_for_text("#panel", "The lease of ci-2 was revoked")
+    browser.wait_for_text("#panel .event", "(bearer:oncall) revoked it: moving it")
+
+
 def test_a_stale_force_release_dialog_does_not_affect_the_next_holder(browser, cluster, ui):
     first = cluster.acquire("race", "first")
     browser.show(ui, "race")
@@ -194,7 +210,7 @@ def test_a_missing_permission_is_reported_and_a_narrower_prefix_works(browser, c
     browser.wait_for_resources("billing/invoices")
     browser.press(ENTER)
     browser.wait_for_text("#panel .holder", "worker")
-    assert browser.texts("#panel button:disabled") == ["Force release…"]
+    assert browser.texts("#panel button:disabled") == ["Revoke…", "Force release…"]
 
 
 def test_the_web_ui_shows_cached_data_with_a_warning_when_its_server_exits(browser, cluster):

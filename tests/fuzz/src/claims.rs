@@ -317,6 +317,7 @@ impl Harness {
             kind: Default::default(),
             slot: None,
             is_foreign: false,
+            is_revoked: false,
         })
     }
 

@@ -73,10 +73,11 @@ fn contradiction(record: &Record) -> Option<&'static str> {
         }
         Record::Renew(call) => invalid_claim(&call.outcome),
         Record::Event(event) => {
-            use super::record::EventKind::{Granted, NoteSet, Queued};
+            use super::record::EventKind::{Granted, NoteSet, Queued, Revoked};
             match (event.event, event.token) {
                 (Granted, None) => Some("a granted event needs token"),
                 (NoteSet, Some(_)) => Some("a note_set event has no token"),
+                (Revoked, Some(_)) => Some("a revoked event has no token"),
                 (Queued, Some(_)) => Some("a queued event has no token"),
                 _ => None,
             }

@@ -77,7 +77,7 @@ fn replay<'a>(
         let times = index.requested.get(request).zip(queue.front());
         let came_later = knows_all || times.is_some_and(|(requested, first)| requested.0 > first.2);
         match event.event {
-            EventKind::NoteSet => continue,
+            EventKind::NoteSet | EventKind::Revoked => continue,
             EventKind::Queued => {
                 queue.push_back((request, line, event.received_ns));
                 continue;

@@ -21,6 +21,7 @@ from .._waiting import block_on, flush
 __all__ = ["Cluster"]
 
 # In seconds. It is long, because the machines that run tests are often busy.
+_LEASE_ENDED = 76
 _TIMEOUT = 60
 
 
@@ -99,6 +100,16 @@ class Cluster:
         self._rivals.append((rival, lease))
         Store(self.store, timeout=_TIMEOUT).fenced(lease).write()
         return lease
+
+    def revoke(self, resource: str) -> None:
+        """Revokes the leases of a resource, as `leasehold revoke` does. Their holders then get a stop notice.
+
+        Does not wait until the leases have ended.
+        """
+        for token in {claim["token"] for claim in self._claims(resource)}:
+            answer = self._run("revoke", f"--token={token}", "--reason=revoke in a test", "--no-wait", "--", resource)
+            if answer.returncode not in (0, _LEASE_ENDED):
+                raise RuntimeError(f"the test cluster cannot revoke {resource}: {answer.stderr}")
 
     def _claims(self, resource: str) -> list[dict[str, Any]]:
         """Returns the leases and the lock-delays."""

@@ -73,7 +73,8 @@ pub struct ClaimRecord {
     pub kind: &'static str,
     pub slot: Option<u32>,
     pub slots: u32,
-    /// "waiting", "held", "lock_delay", "released", "expired" or "forced".
+    /// "waiting", "held", "lock_delay", "released", "expired", "revoked" or "forced". A revoked
+    /// lease is "held" until it ends.
     pub state: String,
     pub since_ms: u64,
     pub renewed_ms: u64,
@@ -326,12 +327,27 @@ fn explain_claim(
     // any time.
     let silence_ms = claim.late_renewal_ms.max(if was_renewed { unrenewed_ms } else { 0 });
     let lost = format!("The holder may have lost the lease (ttl {ttl}), because");
-    let mut acts =
-        forced.iter().filter(|it| it.token == claim.token).map(|it| match &*it.principal {
+    let acts = |is_revocation: bool| {
+        let own = forced.iter().filter(|it| it.token == claim.token);
+        own.filter(move |it| it.is_revocation == is_revocation).map(|it| match &*it.principal {
             "" | "anonymous" => ("An operator".to_owned(), &it.reason),
             principal => (format!("An operator ({principal})"), &it.reason),
-        });
+        })
+    };
+    let (revocation, mut acts) = (acts(true).next(), acts(false));
+    let is_revoked = claim.is_revoked && state != ClaimState::Forced;
     let mut explanation = match (state, describe_disruption(&claim, leaders, slow)) {
+        _ if is_revoked => {
+            let end = match state {
+                ClaimState::Released => "Its holder released it",
+                ClaimState::Expired => "It ended at its deadline",
+                _ => "It is no longer renewed",
+            };
+            match revocation {
+                Some((operator, reason)) => format!("{end}. {operator} revoked it: {reason}"),
+                None => format!("{end}. An operator revoked it. The log of a node has the reason."),
+            }
+        }
         (ClaimState::Expired, trouble) => {
             let silence = match was_renewed {
                 true => format!("No renewal arrived after {}", &utc(claim.renewed_ms)[11..19]),
@@ -362,7 +378,10 @@ fn explain_claim(
     }
     Ok(ClaimRecord {
         kind: kind_from_wire(claim.kind, claim.slots)?.name(),
-        state: state.as_str_name().trim_start_matches("CLAIM_STATE_").to_lowercase(),
+        state: match is_revoked && state != ClaimState::Held {
+            true => "revoked".to_owned(),
+            false => state.as_str_name().trim_start_matches("CLAIM_STATE_").to_lowercase(),
+        },
         resource: claim.resource,
         holder: claim.holder,
         token: claim.token,

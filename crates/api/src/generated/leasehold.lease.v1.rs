@@ -481,6 +481,10 @@ pub struct Lease {
     /// permission on the resource. Empty if the owner is anonymous.
     #[prost(string, tag = "13")]
     pub principal: ::prost::alloc::string::String,
+    /// An operator has revoked the lease. It stays valid for `valid_for`, but no renewal extends it. Stop the work, and release
+    /// the lease. If the work has not begun, cancel the claim, and acquire again with a new request id.
+    #[prost(bool, tag = "14")]
+    pub is_revoked: bool,
 }
 /// A claim that waits in the queue of a resource.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1094,6 +1098,9 @@ pub enum EventKind {
     Expired = 4,
     /// The claim's note has changed.
     NoteSet = 5,
+    /// An operator has revoked the lease. It is still held, until RELEASED or EXPIRED follows. Of shared leases with one token,
+    /// only the oldest 4,096 get this event.
+    Revoked = 6,
 }
 impl EventKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1108,6 +1115,7 @@ impl EventKind {
             Self::Released => "EVENT_KIND_RELEASED",
             Self::Expired => "EVENT_KIND_EXPIRED",
             Self::NoteSet => "EVENT_KIND_NOTE_SET",
+            Self::Revoked => "EVENT_KIND_REVOKED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1119,6 +1127,7 @@ impl EventKind {
             "EVENT_KIND_RELEASED" => Some(Self::Released),
             "EVENT_KIND_EXPIRED" => Some(Self::Expired),
             "EVENT_KIND_NOTE_SET" => Some(Self::NoteSet),
+            "EVENT_KIND_REVOKED" => Some(Self::Revoked),
             _ => None,
         }
     }
@@ -1254,7 +1263,8 @@ pub mod lease_service_client {
                 .insert(GrpcMethod::new("leasehold.lease.v1.LeaseService", "Acquire"));
             self.inner.unary(req, path, codec).await
         }
-        /// Renews a batch of claims: the new deadline of each is now plus its ttl. Each claim has its own result.
+        /// Renews a batch of claims: the new deadline of each is now plus its ttl. Each claim has its own result. A revoked lease
+        /// keeps its deadline: its result is the lease with `is_revoked`.
         ///
         /// Any client that knows a claim's request id may renew it. Renewal by token is limited to the principal that acquired the
         /// lease (NOT_OWNER), and is not possible for a shared lease (SHARED_TOKEN). Any client may renew an anonymous lease by its
@@ -1502,7 +1512,8 @@ pub mod lease_service_server {
             &self,
             request: tonic::Request<super::AcquireRequest>,
         ) -> std::result::Result<tonic::Response<super::AcquireResponse>, tonic::Status>;
-        /// Renews a batch of claims: the new deadline of each is now plus its ttl. Each claim has its own result.
+        /// Renews a batch of claims: the new deadline of each is now plus its ttl. Each claim has its own result. A revoked lease
+        /// keeps its deadline: its result is the lease with `is_revoked`.
         ///
         /// Any client that knows a claim's request id may renew it. Renewal by token is limited to the principal that acquired the
         /// lease (NOT_OWNER), and is not possible for a shared lease (SHARED_TOKEN). Any client may renew an anonymous lease by its

@@ -145,7 +145,10 @@ impl State {
             EventKind::Granted => Ok(event.token),
             EventKind::Expired => Err(OpError("WAIT_OVER")),
             EventKind::Released => Err(OpError("ENDED")),
-            EventKind::Queued | EventKind::NoteSet | EventKind::Unspecified => return,
+            EventKind::Queued
+            | EventKind::NoteSet
+            | EventKind::Revoked
+            | EventKind::Unspecified => return,
         };
         self.end_wait(&event.request_id, outcome);
     }

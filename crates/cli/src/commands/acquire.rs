@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use leasehold_client::internal::valid_until_from_response;
-use leasehold_client::{Client, Error, LeaseGuard, Moment};
+use leasehold_client::{Client, Error, LeaseGuard, LostReason, Moment};
 use leasehold_clock::{Clock, MachineClock};
 use leasehold_types::LeaseKind;
 use serde::Serialize;
@@ -119,6 +119,9 @@ async fn renew_if_aged(client: &Client, lease: &LeaseGuard) -> Result<Moment, Er
         return Ok(lease.bound());
     }
     let renewed = client.renew(&[], &[lease.request_id()]).await?.remove(0)?;
+    if renewed.is_revoked {
+        return Err(Error::Lost(LostReason::Revoked));
+    }
     Ok(valid_until_from_response(now, Duration::from_millis(renewed.valid_for_ms)))
 }
 

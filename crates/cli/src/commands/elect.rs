@@ -23,7 +23,7 @@ const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(60);
 /// --note.
 ///
 /// CMD runs as under `lock`. When CMD ends, the next candidate leads, and `elect` exits with CMD's
-/// status. If the lease is lost, `elect` stops CMD and exits with 76.
+/// status. If the lease is lost or revoked, `elect` stops CMD and exits with 76.
 ///
 /// With --again, `elect` campaigns again after losing the lease, and runs CMD again when it leads.
 /// Before that, it backs off for 1s. The backoff doubles, up to 30s, each time it loses the lease

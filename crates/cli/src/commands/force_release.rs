@@ -7,10 +7,11 @@ use crate::connect::token;
 use crate::exit::{Exit, Failure, LEASE_LOST};
 use crate::output::Show;
 
-/// End the lease of another client
+/// End the lease of a dead client immediately
 ///
-/// The client may keep working until it learns that its lease has ended. Stores that check tokens
-/// refuse its late writes. Other systems are not protected, so stop the client first if you can.
+/// Prefer `leasehold revoke`, which is safe. After a forced release, a client that is only paused
+/// or cut off still relies on its lease while the next client holds the resource. Stores that check
+/// tokens refuse its late writes, but other systems are not protected.
 ///
 /// The lock-delay of the lease applies, unless you pass --work-stopped. The token of a shared lease
 /// ends all shared leases of the resource.

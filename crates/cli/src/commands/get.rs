@@ -25,10 +25,10 @@ use crate::output::{Format, Show, format_duration, ms, say};
 /// Another line lists the slots without an owner. NAME#3 shows slot 3 alone.
 ///
 /// JSON: resource, held, holders, queue_length, in_lock_delay, lock_delay_ends_in_ms, held_for_ms,
-/// and these fields of the oldest lease: token, holder, principal, ttl_ms, ends_in_ms, kind, slot,
-/// slots and note; null for none. The lists other_leases, lock_delays and queue have at most 100
-/// claims each. Claims in the queue also have waited_for_ms. slot_map has slots, holders (each with
-/// its slots), unowned, and complete_below (the map is truncated after 4,096 leases).
+/// and these fields of the oldest lease: token, holder, principal, ttl_ms, ends_in_ms, revoked,
+/// kind, slot, slots and note; null for none. The lists other_leases, lock_delays and queue have at
+/// most 100 claims each. Claims in the queue also have waited_for_ms. slot_map has slots, holders
+/// (each with its slots), unowned, and complete_below (the map is truncated after 4,096 leases).
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -90,6 +90,7 @@ struct ClaimColumns {
     principal: Option<String>,
     ttl_ms: Option<u64>,
     ends_in_ms: Option<u64>,
+    revoked: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     waited_for_ms: Option<u64>,
     #[serde(flatten)]
@@ -108,6 +109,7 @@ impl ClaimColumns {
             principal: visible_principal(&lease.principal),
             ttl_ms: None,
             ends_in_ms: Some(lease.ends_in_ms),
+            revoked: false,
             waited_for_ms: None,
             terms: KindAndNote { slot: lease.slot, ..KindAndNote::default() },
         }
@@ -129,6 +131,7 @@ impl ClaimColumns {
             principal: visible_principal(principal),
             ttl_ms: Some(claim.ttl.as_ms()),
             ends_in_ms: token.map(|_| claim.valid_for_ms),
+            revoked: claim.is_revoked,
             waited_for_ms: None,
             terms: KindAndNote::new(claim.kind, claim.slot, note),
         }
@@ -190,6 +193,7 @@ impl Resource {
 
     fn lease_line(&self, lease: &ClaimColumns) -> String {
         match lease.principal {
+            _ if lease.revoked => self.line(lease, &format!("revoked: {}", lease.terms.kind())),
             Some(_) => self.line(lease, &lease.terms.kind()),
             None => self.first_columns(lease) + &lease.terms.text(),
         }

@@ -9,7 +9,10 @@ const GROUPS: [(&str, &[&str]); 5] = [
     ("For newcomers", &["demo", "dev"]),
     ("For jobs and services", &["lock", "once", "elect", "observe"]),
     ("For scripts", &["acquire", "renew", "release", "set-note", "get", "list", "watch", "data"]),
-    ("For operators", &["status", "doctor", "ui", "history", "force-release", "health", "bench"]),
+    (
+        "For operators",
+        &["status", "doctor", "ui", "history", "revoke", "force-release", "health", "bench"],
+    ),
     ("For administrators", &["server", "store", "cluster", "certs", "access", "completions"]),
 ];
 

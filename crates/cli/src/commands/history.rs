@@ -44,7 +44,7 @@ pub(crate) struct HistoryArgs {
     #[arg(long, value_name = "TIME")]
     #[arg(value_parser = |text: &str| parse_interval(text, MachineClock.wall_clock_ms()))]
     at: Option<(u64, u64)>,
-    /// Show at most N released leases, and at most N expired or force-released ones
+    /// Show at most N released leases, and at most N expired, revoked or force-released ones
     #[arg(long, default_value_t = 20, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=1_000))]
     limit: u32,
@@ -283,7 +283,7 @@ impl Show for Report {
         let refusals = refusals.unwrap_or_default();
         lines.push(format!("This shows all leases since {since} (from {source}){refusals}.{more}"));
         lines.push(
-            "The servers' logs have earlier expiries, forced releases and late writes.".into(),
+            "The servers' logs have earlier expiries, revocations, forced releases and late writes.".into(),
         );
         lines.join("\n")
     }

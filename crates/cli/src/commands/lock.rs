@@ -51,8 +51,9 @@ const FAILOVER_TIME: Duration = Duration::from_millis(2_500);
 /// hold, so a cron job may miss its next run.
 ///
 /// If renewals get no response for too long, all descendants are stopped with TERM and then KILL
-/// before the lease ends, so that none runs concurrently with the next holder. If another process
-/// releases the lease, they get KILL immediately. In both cases `lock` exits with 76.
+/// before the lease ends, so that none runs concurrently with the next holder. The same happens as
+/// soon as an operator revokes the lease. If another process releases the lease, they get KILL
+/// immediately. In all these cases `lock` exits with 76.
 ///
 /// Without --kill-after, the time between TERM and KILL grows with the ttl: 5.5s by default, and at
 /// most 8s. It is 1s for the processes that CMD leaves behind. A forwarded TERM is not followed by
@@ -234,8 +235,9 @@ pub(super) async fn conclude(
         }
         Ok(Outcome::LeaseLost) => {
             let name = lease.resource();
-            let message = format!("the lease on {name} is lost; the command was stopped");
-            if !matches!(lease.state(), LeaseState::Held { .. }) {
+            let how = if lease.is_revoked() { "was revoked by an operator" } else { "is lost" };
+            let message = format!("the lease on {name} {how}; the command was stopped");
+            if !lease.is_revoked() && !matches!(lease.state(), LeaseState::Held { .. }) {
                 drop(lease);
                 // An error is ignored, because the lease expires anyway.
                 let _ = await_release(client.flush(), LATE_RELEASE_TIMEOUT).await;
@@ -264,8 +266,8 @@ async fn release_lease(
     let (name, mut was_ended) = (lease.resource(), false);
     let release = async {
         let answer = if skips_lock_delay { discard(&lease).await } else { lease.end(false).await };
-        was_ended =
-            matches!(answer, Err(Error::Lost(_))) && !lease.bound().has_come(&MachineClock.read());
+        was_ended = matches!(answer, Err(Error::Lost(why)) if why.store_refusal().is_none())
+            && !lease.bound().has_come(&MachineClock.read());
         answer
     };
     if let Err(why) = await_release(release, common.timeout).await {

@@ -28,6 +28,7 @@ mod once;
 mod reference;
 mod release;
 mod renew;
+mod revoke;
 mod server;
 mod set_note;
 mod status;
@@ -65,6 +66,7 @@ enum Command {
     Renew(renew::RenewArgs),
     Release(release::ReleaseArgs),
     SetNote(set_note::SetNoteArgs),
+    Revoke(revoke::RevokeArgs),
     ForceRelease(force_release::ForceReleaseArgs),
     Get(get::GetArgs),
     List(list::ListArgs),
@@ -159,6 +161,7 @@ pub(crate) fn run(Cli { common, command }: &Cli) -> Result<Exit, Failure> {
         Command::SetNote(args) => {
             diagnose_cluster(common, set_note::run(common, args)).boxed_local()
         }
+        Command::Revoke(args) => diagnose_cluster(common, revoke::run(common, args)).boxed_local(),
         Command::ForceRelease(args) => {
             diagnose_cluster(common, force_release::run(common, args)).boxed_local()
         }

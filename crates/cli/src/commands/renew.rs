@@ -1,5 +1,7 @@
 //! `leasehold renew`: extends a lease.
 
+use std::time::Duration;
+
 use leasehold_client::Error;
 use leasehold_types::{Fault, Standing, resource_of_slot};
 use serde::Serialize;
@@ -7,12 +9,12 @@ use serde::Serialize;
 use super::lease_key::{LeaseArgs, LeaseKey};
 use crate::common::Common;
 use crate::exit::{Exit, Failure};
-use crate::output::Show;
+use crate::output::{Show, format_duration};
 
 /// Renew a lease, so that it lasts for its full ttl from now
 ///
 /// Text: no output. JSON: resource, token, holder, ttl_ms, valid_for_ms.
-/// Exits with 76 if the lease has ended: stop acting under its token.
+/// Exits with 76 if the lease has ended or is revoked: stop acting under its token.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -66,6 +68,13 @@ pub(crate) async fn run(common: &Common, args: &RenewArgs) -> Result<Exit, Failu
             "this claim does not hold {name}: it is still waiting in the queue"
         )));
     };
+    if claim.is_revoked {
+        let left = format_duration(Duration::from_millis(claim.valid_for_ms));
+        return Err(Failure::lease_lost(format!(
+            "the lease on {name} was not renewed, because an operator has revoked it; it ends in \
+             {left}, so stop the work and release it"
+        )));
+    }
     let renewal = Renewal {
         resource: claim.resource.to_string(),
         token: token.get(),

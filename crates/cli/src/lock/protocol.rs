@@ -26,8 +26,8 @@ pub(crate) enum ToWatchdog {
     Deadline(WireMoment),
     /// Start the command.
     Go,
-    /// Kill the command, because the lease is lost.
-    Stop,
+    /// Stop the command, because the lease is lost or revoked.
+    Stop(Cause),
     /// Forward this signal, by number.
     Signal(i32),
 }

@@ -79,6 +79,8 @@ pub(crate) enum Cause {
     DeadlineNear,
     /// The cluster said that the lease has ended, or the lease of an outer `lock` may have ended.
     LeaseLost,
+    /// An operator has revoked the lease, which is still held until its deadline.
+    Revoked,
     /// The supervisor, which renews the lease, has died.
     SupervisorGone,
     /// The command has exited, and left processes running.

@@ -59,7 +59,7 @@ pub(crate) enum Outcome {
     },
     /// The command was stopped, because it had reached `--max-run`.
     TimedOut { max_run: Duration },
-    /// The command was stopped, because the lease was lost or about to end.
+    /// The command was stopped, because the lease was lost, revoked or about to end.
     LeaseLost,
     /// The watchdog died, so this process killed the command.
     WatchdogDied,
@@ -198,16 +198,20 @@ impl Supervisor {
         // soon gets the new deadline.
         let poll_interval = (lease.ttl() / 20).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX);
         let mut changes = lease.changes();
-        // The lease can have ended while the watchdog started.
-        if lease.check().is_ok() {
+        // The lease can have ended, or have been revoked, while the watchdog started.
+        if lease.check().is_ok() && !lease.is_revoked() {
             self.send(&ToWatchdog::Go);
         }
+        let mut has_sent_revocation = false;
         let (timing, max_run) = (self.limits.timing(lease.ttl()), self.limits.max_run());
         let to_stop = timing.kill_delay(Cause::MaxRun) + MAX_RUN_MARGIN;
         let run_overdue = Moment::new(MachineClock.read(), max_run.saturating_add(to_stop));
         loop {
             let now = MachineClock.read();
             self.send_deadline(lease, &now);
+            if !has_sent_revocation && lease.is_revoked() {
+                has_sent_revocation = self.send(&ToWatchdog::Stop(Cause::Revoked));
+            }
             // The watchdog is overdue when half of the time between KILL and the deadline has
             // passed.
             let left = self.deadline_sent.remaining(&now).saturating_sub(timing.sigkill_lead() / 2);
@@ -232,7 +236,7 @@ impl Supervisor {
                 },
                 signal = signals.next() => self.on_signal(signal),
                 _ = lease.lost() => {
-                    self.send(&ToWatchdog::Stop);
+                    self.send(&ToWatchdog::Stop(Cause::LeaseLost));
                     return self.final_report(lease).await.unwrap_or(Outcome::LeaseLost);
                 }
                 // This cannot fail, because the sender lives as long as the lease.
@@ -301,9 +305,9 @@ impl Supervisor {
                 has_daemons,
             },
             Some(Cause::MaxRun) => Outcome::TimedOut { max_run: self.limits.max_run() },
-            Some(Cause::DeadlineNear | Cause::LeaseLost | Cause::SupervisorGone) => {
-                Outcome::LeaseLost
-            }
+            Some(
+                Cause::DeadlineNear | Cause::LeaseLost | Cause::Revoked | Cause::SupervisorGone,
+            ) => Outcome::LeaseLost,
         }
     }
 

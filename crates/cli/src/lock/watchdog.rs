@@ -183,7 +183,7 @@ impl Watchdog {
                 self.schedule.extend(Moment::from(deadline), &MachineClock.read());
             }
             ToWatchdog::Go => self.start_command().await,
-            ToWatchdog::Stop => self.stop(Cause::LeaseLost).await,
+            ToWatchdog::Stop(cause) => self.stop(cause).await,
             ToWatchdog::Signal(number) => {
                 if let Some(signal) = Signal::from_named_raw(number) {
                     self.forward(signal).await;

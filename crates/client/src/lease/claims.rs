@@ -130,7 +130,7 @@ impl Claims {
     /// Stops renewing a lease at the moment `end`.
     pub fn renew_until(&mut self, key: ClaimKey, end: Moment, now: Reading) {
         self.advance_to(&now);
-        self.update_claim(key, now, |claim, _| claim.renew_until(end));
+        self.update_claim(key, now, |claim, step| claim.renew_until(end, step));
     }
 
     /// Forgets a claim without ending it, so that the lease outlives this client.

@@ -7,14 +7,16 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::Shared;
 use leasehold_types::{ClusterId, FencingToken, GrantProof, LeaseKind, RequestId};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::error::{Error, LostReason, shutdown_error};
 use crate::grant::Grant;
+use crate::lease::claims::ClaimKey;
 use crate::lease::client::Client;
 use crate::lease::held::HeldLease;
 use crate::lease::session::EndRequest;
 use crate::lease::validity::{LeaseState, Moment};
+use crate::lease::view::SharedView;
 
 /// A held lease. The client renews it in the background until the guard is dropped.
 ///
@@ -62,6 +64,11 @@ impl LeaseGuard {
 
     pub(crate) fn lease(&self) -> &Arc<HeldLease> {
         &self.lease
+    }
+
+    pub(crate) fn loss_reporter(&self) -> LossReporter {
+        let (key, view) = (self.lease.key, Arc::clone(&self.lease.view));
+        LossReporter { key, view, endings: self.client.session().weak_endings() }
     }
 
     /// The name of the leased resource.
@@ -166,7 +173,7 @@ impl LeaseGuard {
     /// Waits until the work should stop: the lease is
     /// [near its end](crate::AcquireBuilder::notice), has reached
     /// [`max_hold`](crate::AcquireBuilder::max_hold), belongs to a [shard](crate::Shard) that
-    /// should move, or is lost. Cancel safe.
+    /// should move, is [revoked](Self::is_revoked), or is lost. Cancel safe.
     ///
     /// [`check`](Self::check) and fenced writes work until the lease is lost, so that the work can
     /// save its state. A stop notice is final, even if a renewal then succeeds.
@@ -188,6 +195,13 @@ impl LeaseGuard {
         self.lease.wait_for(|state| state.should_stop().then_some(())).await;
     }
 
+    /// Whether the client has learned that an operator has revoked the lease. The holder then has a
+    /// [stop notice](Self::notice). The lease is no longer renewed, and is valid until its
+    /// [`bound`](Self::bound).
+    pub fn is_revoked(&self) -> bool {
+        self.lease.view.is_revoked()
+    }
+
     /// The state of the lease at this moment.
     pub fn state(&self) -> LeaseState {
         self.lease.view.state()
@@ -207,8 +221,9 @@ impl LeaseGuard {
         self.lease.view.changes()
     }
 
-    /// Waits until the lease is lost, because the cluster ended it or no renewal succeeded in time.
-    /// A loss while the machine was suspended is noticed within 200 ms of waking up. Cancel safe.
+    /// Waits until the lease is lost, because the cluster ended it, no renewal succeeded in time,
+    /// or a store refused its token. A loss while the machine was suspended is noticed within 200
+    /// ms of waking up. Cancel safe.
     pub async fn lost(&self) -> LostReason {
         self.lease.lost().await
     }
@@ -268,8 +283,8 @@ impl LeaseGuard {
             match self.lease.view.mark_lost(LostReason::Released) {
                 // The background task ends a lost lease by itself. Sending cannot fail, because the
                 // receiver still exists.
-                Some(reason) => _ = reply.send(Err(Error::Lost(reason))),
-                None => {
+                Some(reason) if !reason.keeps_claim() => _ = reply.send(Err(Error::Lost(reason))),
+                _ => {
                     let (key, reply) = (self.lease.key, Some(reply));
                     self.client.session().end(EndRequest::Release {
                         key,
@@ -281,7 +296,11 @@ impl LeaseGuard {
             answer.shared()
         };
         let answer = self.release.get_or_init(begin).clone();
-        async move { answer.await.unwrap_or_else(|_| Err(shutdown_error())) }
+        let refused = self.check().err().filter(|reason| reason.keeps_claim());
+        async move {
+            let answer = answer.await.unwrap_or_else(|_| Err(shutdown_error()));
+            refused.map_or(answer, |reason| Err(Error::Lost(reason)))
+        }
     }
 
     /// Stops renewing, but does not release: the lease remains held until its ttl runs out. Returns
@@ -290,7 +309,7 @@ impl LeaseGuard {
     pub fn leave(self) -> Moment {
         let bound = self.bound();
         // If the lease has already ended, its release must continue.
-        if self.lease.view.mark_lost(LostReason::Released).is_none() {
+        if self.lease.view.mark_lost(LostReason::Released).is_none_or(LostReason::keeps_claim) {
             self.client.session().end(EndRequest::Leave(self.lease.key));
         }
         bound
@@ -300,5 +319,26 @@ impl LeaseGuard {
 impl Drop for LeaseGuard {
     fn drop(&mut self) {
         drop(self.send_end(false));
+    }
+}
+
+/// Lets a fenced store report that the store has refused a lease's token.
+#[derive(Clone, Debug)]
+pub(crate) struct LossReporter {
+    key: ClaimKey,
+    pub(crate) view: Arc<SharedView>,
+    endings: mpsc::WeakUnboundedSender<EndRequest>,
+}
+
+impl LossReporter {
+    /// If `error` says that the token is too old, marks the lease as lost and stops its renewals.
+    pub(crate) fn report(&self, error: &Error) {
+        if let Some(reason) = LostReason::from_store(error)
+            && self.view.mark_lost(reason).is_none()
+            && let Some(endings) = self.endings.upgrade()
+        {
+            // Fails only if the runtime was shut down. Then nothing renews the lease.
+            let _ = endings.send(EndRequest::RenewUntil(self.key, Moment::PAST));
+        }
     }
 }

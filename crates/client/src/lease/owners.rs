@@ -14,7 +14,7 @@ use crate::error::{Error, LostReason};
 use crate::lease::claim::ClaimEvent;
 use crate::lease::claims::ClaimKey;
 use crate::lease::held::{HeldLease, Writers};
-use crate::lease::validity::{LeaseState, Validity};
+use crate::lease::validity::Validity;
 use crate::lease::view::SharedView;
 
 /// Receives the result of a release.
@@ -148,10 +148,10 @@ impl Owner {
 
     fn update_validity(&self, validity: Validity) -> bool {
         match &self.role {
-            // The guard has already queued an `EndRequest`, which decides how the claim ends.
             Role::Holding(view) => {
-                view.update_validity(validity)
-                    || view.state() == LeaseState::Lost { reason: LostReason::Released }
+                // For these reasons, the guard's `EndRequest` decides how the claim ends.
+                let guard_ends_it = |it: LostReason| it == LostReason::Released || it.keeps_claim();
+                view.update_validity(validity) || view.state().remaining().is_err_and(guard_ends_it)
             }
             Role::Waiting(_) | Role::Done => true,
         }

@@ -71,7 +71,7 @@ pub(crate) struct Request {
 /// Tells the background task to end claims, or asks whether they have ended.
 ///
 /// The channel for these messages is unbounded, but its queue stays short: a claim sends at most
-/// four of them, and the number of new claims is limited by a bounded channel.
+/// five of them, and the number of new claims is limited by a bounded channel.
 #[derive(Debug)]
 pub(crate) enum EndRequest {
     /// Cancel or release the claim, then report the result.
@@ -108,6 +108,11 @@ impl SessionHandle {
     pub(crate) fn end(&self, request: EndRequest) {
         // Fails only if the runtime was shut down. Then nothing renews the claim, and it expires.
         let _ = self.endings.send(request);
+    }
+
+    /// A sender for [`Self::end`] that does not keep the background task alive.
+    pub(crate) fn weak_endings(&self) -> mpsc::WeakUnboundedSender<EndRequest> {
+        self.endings.downgrade()
     }
 }
 

@@ -116,6 +116,8 @@ impl Client {
     /// Renews 1 to 5,000 claims: sets the deadline of each to now plus its ttl. Returns one result
     /// for each item, first for the tokens, then for the request ids, in order.
     ///
+    /// Check [`ClaimAnswer::is_revoked`], because a revoked lease keeps its deadline.
+    ///
     /// # Errors
     /// A claim that cannot be renewed yields a [`Refusal`] in the list. The whole call fails with:
     /// * [`Error::BadField`] if there are no items, or more than 5,000.

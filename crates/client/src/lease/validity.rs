@@ -39,6 +39,12 @@ pub struct Moment {
 }
 
 impl Moment {
+    /// A moment that has come at any clock reading.
+    pub(crate) const PAST: Self = {
+        let zero = Duration::ZERO;
+        Self::new(Reading { monotonic: zero, raw: zero, boot: zero }, zero)
+    };
+
     /// Creates the moment `from + after`.
     pub const fn new(from: Reading, after: Duration) -> Self {
         Self { from, after }
@@ -129,6 +135,7 @@ pub struct Validity {
     renew_at: Moment,
     overdue_at: Moment,
     doubted: bool,
+    is_revoked: bool,
     proof: Option<GrantProof>,
 }
 
@@ -146,6 +153,7 @@ impl Validity {
             renew_at: Moment::new(sent, renew_after),
             overdue_at: Moment::new(sent, renew_after + ttl / 6),
             doubted: false,
+            is_revoked: false,
             proof: None,
         }
     }
@@ -168,7 +176,8 @@ impl Validity {
         let better = newer.bound.remaining(now) > self.bound.remaining(now);
         let proof = self.proof.or(newer.proof);
         if better {
-            *self = newer;
+            // Responses can be reordered, so an older one must not undo a revocation.
+            *self = Self { is_revoked: self.is_revoked, ..newer };
         }
         self.proof = self.proof.or(proof);
         better
@@ -178,6 +187,21 @@ impl Validity {
     /// this.
     pub fn mark_uncertain(&mut self) {
         self.doubted = true;
+    }
+
+    /// Records that an operator has revoked the lease. Returns whether that is news.
+    pub fn mark_revoked(&mut self) -> bool {
+        !std::mem::replace(&mut self.is_revoked, true)
+    }
+
+    /// Whether an operator has revoked the lease, so that no renewal can extend it.
+    pub const fn is_revoked(&self) -> bool {
+        self.is_revoked
+    }
+
+    /// Why the lease is lost when this validity runs out.
+    pub const fn expiry_reason(&self) -> LostReason {
+        if self.is_revoked { LostReason::Revoked } else { LostReason::ValidityExpired }
     }
 
     /// Whether a renewal went unanswered since the last successful one.
@@ -204,7 +228,9 @@ impl Validity {
     pub fn state(&self, now: &Reading) -> LeaseState {
         let remaining = self.bound.remaining(now);
         if remaining.is_zero() {
-            LeaseState::Lost { reason: LostReason::ValidityExpired }
+            LeaseState::Lost { reason: self.expiry_reason() }
+        } else if self.is_revoked {
+            LeaseState::Stopping { remaining }
         } else if self.doubted || self.overdue_at.has_come(now) {
             LeaseState::Uncertain { remaining }
         } else {

@@ -102,6 +102,10 @@ impl SharedView {
         self.view.lock().validity.bound()
     }
 
+    pub(crate) fn is_revoked(&self) -> bool {
+        self.view.lock().validity.is_revoked()
+    }
+
     /// The newest proof of the grant.
     pub(crate) fn proof(&self) -> Option<GrantProof> {
         self.view.lock().validity.proof()

@@ -70,6 +70,11 @@ pub enum WatchEventKind {
         /// The fencing token, if the claim is a lease.
         token: Option<FencingToken>,
     },
+    /// An operator has revoked the lease. It is still held, until it is released or expires.
+    Revoked {
+        /// The fencing token of the lease.
+        token: FencingToken,
+    },
     /// The client released or cancelled the claim, or an operator has ended it.
     Released {
         /// The fencing token, if the claim was a lease.
@@ -267,15 +272,14 @@ fn closed() -> Error {
 fn event(raw: pb::Event) -> Result<WatchEvent, BadField> {
     let pb::Event { revision, kind, resource, holder, token, ttl, claim, .. } = raw;
     let token = FencingToken::new(token);
+    let held = || token.ok_or_else(|| BadField::new("token", "0", "1 or more"));
     let ttl = || match &ttl {
         Some(ttl) => std_from_duration("ttl", ttl),
         None => Err(BadField::new("ttl", "nothing", "a duration")),
     };
     let kind = match pb::EventKind::try_from(kind).unwrap_or_default() {
-        pb::EventKind::Granted => {
-            let token = token.ok_or_else(|| BadField::new("token", "0", "1 or more"))?;
-            WatchEventKind::Granted { token, ttl: ttl()? }
-        }
+        pb::EventKind::Granted => WatchEventKind::Granted { token: held()?, ttl: ttl()? },
+        pb::EventKind::Revoked => WatchEventKind::Revoked { token: held()? },
         pb::EventKind::Queued => WatchEventKind::Queued { ttl: ttl()? },
         pb::EventKind::NoteSet => WatchEventKind::NoteSet { token },
         pb::EventKind::Released => WatchEventKind::Released { token },

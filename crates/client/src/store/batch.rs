@@ -27,11 +27,13 @@ use crate::transport::write_stream::{WriteOutcome, WriteStream};
 const LATE_RESPONSE_WAIT: Duration = Duration::from_millis(200);
 
 /// Retries the writes until each has a definite response, the request timeout passes, or
-/// `should_retry` returns false. Returns one response for each write.
+/// `should_retry` returns false. Returns one response for each write. `on_error` sees each attempt's
+/// error, even if the outcome of its write stays unknown.
 pub(super) async fn write_batch(
     retrier: &Retrier,
     requests: Vec<pb::WriteRequest>,
     should_retry: impl Fn(&Fault) -> bool,
+    on_error: impl Fn(&Error),
 ) -> Vec<WriteOutcome> {
     let new = |request| Write { request, attempts_in_doubt: 0, answer: None };
     let writes = Mutex::new(requests.into_iter().map(new).collect::<Vec<_>>());
@@ -46,8 +48,8 @@ pub(super) async fn write_batch(
             Arc::new(WriteStream::open(link.channel, runtime))
         }
     };
-    let ended =
-        retrier.call(None, |link| attempt(&writes, stream_to(link), runtime), should_retry).await;
+    let send = |link| attempt(&writes, stream_to(link), runtime, &on_error);
+    let ended = retrier.call(None, send, should_retry).await;
     let outcome = |write: Write| match (write.is_settled(), write.answer) {
         (false, Some(Err(refusal))) => {
             let why =
@@ -66,6 +68,7 @@ async fn attempt(
     writes: &Mutex<Vec<Write>>,
     stream: Arc<WriteStream>,
     runtime: &dyn Runtime,
+    on_error: impl Fn(&Error),
 ) -> Result<(), Error> {
     let mut answers = Vec::new();
     for (at, write) in writes.lock().iter_mut().enumerate().filter(|(_, it)| !it.is_settled()) {
@@ -74,7 +77,7 @@ async fn attempt(
     }
     let mut faults = Vec::new();
     for (at, answer) in answers {
-        let answer = answer.await;
+        let answer = answer.await.inspect_err(&on_error);
         faults.extend(writes.lock()[at].record(answer));
     }
     if let Some(fault) = faults.into_iter().min_by_key(Fault::surely_not_applied) {

@@ -146,7 +146,7 @@ impl StoreClient {
         let request = write_request(resource, token, sequence, mutations);
         CheckedWrite::try_from(request.clone())?;
         let should_retry = |fault: &Fault| sequence > 0 || fault.surely_not_applied();
-        self.write_all(vec![request], should_retry).await.remove(0).map(WriteResult::from)
+        self.write_all(vec![request], should_retry, |_| ()).await.remove(0).map(WriteResult::from)
     }
 
     /// Sends validated writes in order. See [`write_batch`].
@@ -154,6 +154,7 @@ impl StoreClient {
         &self,
         mut requests: Vec<pb::WriteRequest>,
         should_retry: impl Fn(&Fault) -> bool,
+        on_error: impl Fn(&Error),
     ) -> Vec<WriteOutcome> {
         let database_id = match self.database_id().await {
             Ok(id) => id,
@@ -163,7 +164,7 @@ impl StoreClient {
             (request.cluster_id, request.proof) = self.grant();
             request.database_id = database_id;
         }
-        write_batch(self.retrier(), requests, should_retry).await
+        write_batch(self.retrier(), requests, should_retry, on_error).await
     }
 
     /// Reads one key. This does not need a lease. If `token` is given, the store first raises the

@@ -9,6 +9,10 @@
 //!
 //! The writer also checks the lease before each batch, but only to fail early: the process can be
 //! paused right after the check.
+//!
+//! A holder believes the store: if the store refuses the token as too old, the lease is lost. The
+//! cluster may still have the lease, for example after a restore of the store. Renewing it would
+//! block the resource for a holder that can never write.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,9 +27,8 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::error::{Error, LostReason, shutdown_error};
 use crate::grant::Grant;
-use crate::lease::guard::LeaseGuard;
+use crate::lease::guard::{LeaseGuard, LossReporter};
 use crate::lease::held::{HeldLease, QueuedWrite};
-use crate::lease::view::SharedView;
 use crate::store::client::{StoreClient, write_request};
 use crate::store::types::{Entry, Mutation, WriteResult};
 use crate::transport::write_stream::WriteOutcome;
@@ -44,8 +47,16 @@ const BATCH_BYTES: usize = 256 << 10;
 pub struct FencedStore {
     store: StoreClient,
     grant: Grant,
-    /// The lease and the queue of its writer. `None` if another process has the lease.
-    own: Option<(Arc<HeldLease>, mpsc::Sender<QueuedWrite>)>,
+    /// `None` if another process has the lease.
+    own: Option<OwnLease>,
+}
+
+#[derive(Clone, Debug)]
+struct OwnLease {
+    lease: Arc<HeldLease>,
+    /// The queue of the lease's writer.
+    writer: mpsc::Sender<QueuedWrite>,
+    losses: LossReporter,
 }
 
 impl StoreClient {
@@ -55,8 +66,9 @@ impl StoreClient {
     pub fn fenced(&self, guard: &LeaseGuard) -> FencedStore {
         let lease = Arc::clone(guard.lease());
         let store = self.clone().with_cluster(lease.cluster_id.clone());
-        let writer = writer(&store, &lease);
-        FencedStore { store, grant: guard.grant(), own: Some((lease, writer)) }
+        let losses = guard.loss_reporter();
+        let writer = writer(&store, &lease, &losses);
+        FencedStore { store, grant: guard.grant(), own: Some(OwnLease { lease, writer, losses }) }
     }
 
     /// Like [`fenced`](Self::fenced), with a token from another process, such as `leasehold lock`.
@@ -83,7 +95,7 @@ impl FencedStore {
     /// Sets a value.
     ///
     /// # Errors
-    /// As for [`write`](Self::write). A stale token yields [`Error::Store`].
+    /// As for [`write`](Self::write). A stale token yields [`Error::Lost`].
     ///
     /// # Examples
     /// ```no_run
@@ -122,10 +134,11 @@ impl FencedStore {
     /// write.
     ///
     /// # Errors
-    /// * [`Error::Lost`] if the lease is lost. The write was not applied.
+    /// * [`Error::Lost`] if the lease is lost, or the store refuses its token as too old. The write
+    ///   was not applied. After such a refusal, the lease is lost and is no longer renewed.
     /// * [`Error::BadField`] if a mutation is invalid, or the lease is shared.
-    /// * [`Error::Store`] if the store refuses the write, for example because it has seen a newer
-    ///   token, or an expected version does not match.
+    /// * [`Error::Store`] if the store refuses the write, for example because an expected version
+    ///   does not match.
     /// * [`Error::Denied`] if the client lacks the `write` permission or a required proof.
     /// * [`Error::Fault`] if there is no definite response. The write may still be applied, until
     ///   the store accepts a later one.
@@ -133,13 +146,8 @@ impl FencedStore {
         // Checked before the write is queued, so that an invalid write does not use up a sequence
         // number.
         let (request, bytes) = self.checked_write(mutations)?;
-        let Some((_, writer)) = &self.own else {
-            let store = self.store_with_proof();
-            return Ok(store
-                .write_all(vec![request], Fault::surely_not_applied)
-                .await
-                .remove(0)?
-                .into());
+        let Some(OwnLease { writer, .. }) = &self.own else {
+            return self.write_unnumbered(request, Fault::surely_not_applied).await;
         };
         let (reply, answer) = oneshot::channel();
         writer.send(QueuedWrite { request, bytes, reply }).await.map_err(|_| shutdown_error())?;
@@ -173,17 +181,31 @@ impl FencedStore {
         let result = work.await?;
         // Write the record even if the lease is lost. The store accepts it until the next holder's
         // first read.
-        self.store_with_proof().write_all(vec![record], |_| true).await.remove(0)?;
+        self.write_unnumbered(record, |_| true).await?;
         Ok(Some(result))
     }
 
+    async fn write_unnumbered(
+        &self,
+        request: pb::WriteRequest,
+        should_retry: impl Fn(&Fault) -> bool,
+    ) -> Result<WriteResult, Error> {
+        let store = self.store_with_proof();
+        let mut answers = store.write_all(vec![request], should_retry, |it| self.report(it)).await;
+        Ok(answers.remove(0).map_err(as_loss)?.into())
+    }
+
+    fn report(&self, error: &Error) {
+        self.own.iter().for_each(|own| own.losses.report(error));
+    }
+
     fn store_with_proof(&self) -> StoreClient {
-        let proof = self.own.as_ref().map_or(self.grant.proof, |(lease, _)| lease.view.proof());
+        let proof = self.own.as_ref().map_or(self.grant.proof, |own| own.lease.view.proof());
         self.store.with_proof(proof)
     }
 
     fn check(&self) -> Result<FencingToken, Error> {
-        self.own.as_ref().map_or(Ok(self.token()), |(lease, _)| lease.check().map_err(Error::Lost))
+        self.own.as_ref().map_or(Ok(self.token()), |own| own.lease.check().map_err(Error::Lost))
     }
 
     /// Reads one key. The store first raises the resource's high-water mark to the token of this
@@ -191,8 +213,8 @@ impl FencedStore {
     /// read-modify-write safe.
     ///
     /// # Errors
-    /// [`Error::Lost`] if the lease is lost. Otherwise as for [`StoreClient::get`]: a stale token
-    /// yields [`Error::Store`].
+    /// [`Error::Lost`] if the lease is lost, or the store refuses its token as too old. Otherwise
+    /// as for [`StoreClient::get`].
     ///
     /// # Examples
     /// ```no_run
@@ -205,18 +227,20 @@ impl FencedStore {
     /// ```
     pub async fn get(&self, key: &str) -> Result<Option<Entry>, Error> {
         let token = self.check()?;
-        Ok(self.store_with_proof().get(&self.grant.fenced_as, key, Some(token)).await?.entry)
+        let read = self.store_with_proof().get(&self.grant.fenced_as, key, Some(token)).await;
+        Ok(read.inspect_err(|error| self.report(error)).map_err(as_loss)?.entry)
     }
 
     /// Reads all keys that start with `prefix`. The store first raises the high-water mark, as in
     /// [`get`](Self::get).
     ///
     /// # Errors
-    /// [`Error::Lost`] if the lease is lost. Otherwise as for [`StoreClient::list`]: a stale token
-    /// yields [`Error::Store`].
+    /// [`Error::Lost`] if the lease is lost, or the store refuses its token as too old. Otherwise
+    /// as for [`StoreClient::list`].
     pub async fn list(&self, prefix: &str) -> Result<Vec<Entry>, Error> {
         let token = self.check()?;
-        self.store_with_proof().list(&self.grant.fenced_as, prefix, Some(token)).await
+        let read = self.store_with_proof().list(&self.grant.fenced_as, prefix, Some(token)).await;
+        read.inspect_err(|error| self.report(error)).map_err(as_loss)
     }
 
     /// Builds and validates a write without a sequence number. Also returns its payload size.
@@ -231,8 +255,17 @@ impl FencedStore {
     }
 }
 
+/// Turns a refusal of a token that is too old into [`Error::Lost`].
+fn as_loss(error: Error) -> Error {
+    LostReason::from_store(&error).map_or(error, Error::Lost)
+}
+
 /// The queue of the lease's writer for this store. Starts the writer if necessary.
-fn writer(store: &StoreClient, lease: &HeldLease) -> mpsc::Sender<QueuedWrite> {
+fn writer(
+    store: &StoreClient,
+    lease: &HeldLease,
+    losses: &LossReporter,
+) -> mpsc::Sender<QueuedWrite> {
     let (mut open, addresses) = (lease.writers.open.lock(), &store.retrier().config.endpoints);
     let is_same = |known: &[Address]| known.iter().any(|one| addresses.contains(one));
     if let Some((_, writer)) = open.iter().find(|(known, _)| is_same(known)) {
@@ -241,7 +274,7 @@ fn writer(store: &StoreClient, lease: &HeldLease) -> mpsc::Sender<QueuedWrite> {
     let (sender, queue) = mpsc::channel(QUEUE_MAX);
     let writer = Writer {
         store: store.clone(),
-        view: Arc::clone(&lease.view),
+        losses: losses.clone(),
         sequences: Arc::clone(&lease.writers.sequences),
         queue,
     };
@@ -255,7 +288,7 @@ fn writer(store: &StoreClient, lease: &HeldLease) -> mpsc::Sender<QueuedWrite> {
 /// lease, which owns the queue.
 struct Writer {
     store: StoreClient,
-    view: Arc<SharedView>,
+    losses: LossReporter,
     sequences: Arc<AtomicU64>,
     queue: mpsc::Receiver<QueuedWrite>,
 }
@@ -292,18 +325,19 @@ impl Writer {
             // each store has one writer task.
             request.sequence = self.sequences.fetch_add(1, Ordering::Relaxed) + 1;
         }
-        let store = self.store.with_proof(self.view.proof());
-        let answers = store.write_all(requests, |_| self.lost().is_none()).await;
-        let explain = |answer| match answer {
+        let store = self.store.with_proof(self.losses.view.proof());
+        let should_retry = |_: &Fault| self.lost().is_none();
+        let answers = store.write_all(requests, should_retry, |it| self.losses.report(it)).await;
+        let explain = |answer: WriteOutcome| match answer {
             Err(Error::Fault(fault)) if fault.surely_not_applied() => {
                 Err(self.lost().map_or(fault.into(), Error::Lost))
             }
-            answer => answer,
+            answer => answer.map_err(as_loss),
         };
         answers.into_iter().map(explain).collect()
     }
 
     fn lost(&self) -> Option<LostReason> {
-        self.view.state().remaining().err()
+        self.losses.view.state().remaining().err()
     }
 }

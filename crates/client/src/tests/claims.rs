@@ -136,6 +136,7 @@ fn claim(command: &Command, standing: Standing, valid_for_ms: u64) -> ClaimAnswe
         kind: Default::default(),
         slot: None,
         is_foreign: false,
+        is_revoked: false,
     }
 }
 

@@ -211,20 +211,32 @@ async fn a_cancelled_write_is_resolved_before_the_next_write_gets_a_sequence_num
     let late = client.write_with("r", token, 1, vec![Mutation::append("k", "a")]).await;
     let stale = matches!(late, Err(Error::Store(StoreRefusal::StaleSequence { .. })));
     assert!(stale, "{late:?}");
+    assert!(guard.check().is_ok(), "a refused sequence is no loss");
     assert_eq!(store.value(), "ab");
 }
 
 #[tokio::test]
-async fn a_stale_token_error_includes_the_high_water_mark() {
-    let Fixture { store, client, guard, .. } = fixture().await;
-    let fenced = client.fenced(&guard);
-    store.raise_mark(7);
-    let stale =
-        Error::Store(StoreRefusal::StaleToken { token: 1, mark_token: 7, mark_sequence: 0 });
-    assert_eq!(within(fenced.put("k", "a")).await, Err(stale.clone()));
-    assert_eq!(within(fenced.get("k")).await, Err(stale.clone()));
-    assert_eq!(within(fenced.list("")).await, Err(stale));
-    assert_eq!(store.value(), "");
+async fn each_call_whose_token_is_refused_loses_the_lease_and_reports_the_high_water_mark() {
+    let reason = LostReason::StaleToken { token: 1, mark_token: 7, mark_sequence: 0 };
+    for call in ["put", "get", "list", "once"] {
+        let Fixture { store, client, guard, .. } = fixture().await;
+        let fenced = client.fenced(&guard);
+        store.raise_mark(if call == "once" { 0 } else { 7 });
+        let work = async {
+            store.raise_mark(7);
+            Ok(())
+        };
+        let error = match call {
+            "put" => within(fenced.put("k", "a")).await.err(),
+            "get" => within(fenced.get("k")).await.err(),
+            "list" => within(fenced.list("")).await.err(),
+            _ => within(fenced.once("today", work)).await.err(),
+        };
+        assert_eq!((&error, guard.check()), (&Some(Error::Lost(reason)), Err(reason)), "{call}");
+        let error = error.expect("compared above");
+        assert_eq!((error.reason(), &*error.metadata()["mark_token"]), ("STALE_TOKEN", "7"));
+        assert_eq!(store.value(), "");
+    }
 }
 
 #[tokio::test]
@@ -236,6 +248,7 @@ async fn a_stale_token_error_after_a_lost_response_reports_an_unknown_outcome() 
         other => panic!("the write was applied, but the client returned {other:?}"),
     }
     assert_eq!((store.sequences(), store.value()), (vec![1, 1], "a".into()));
+    assert!(matches!(guard.check(), Err(LostReason::StaleToken { .. })));
 }
 
 #[tokio::test]
@@ -243,8 +256,7 @@ async fn a_stale_token_error_is_a_refusal_if_no_earlier_attempt_could_have_appli
     let Fixture { store, client, guard, .. } = fixture().await;
     store.inject_faults([WriteFault::NotApplied, WriteFault::NotApplied]);
     store.raise_mark(7);
-    let stale =
-        Error::Store(StoreRefusal::StaleToken { token: 1, mark_token: 7, mark_sequence: 0 });
+    let stale = Error::Lost(LostReason::StaleToken { token: 1, mark_token: 7, mark_sequence: 0 });
     assert_eq!(within(client.fenced(&guard).put("k", "a")).await, Err(stale));
     assert_eq!((store.sequences(), store.value()), (vec![1, 1, 1], String::new()));
 }
@@ -325,13 +337,10 @@ async fn writes_are_not_sent_after_the_lease_is_lost() {
 }
 
 #[tokio::test]
-async fn once_does_not_start_its_work_with_a_stale_token_or_a_lease_lost_during_the_read() {
-    let Fixture { store, client, guard, clock, .. } = fixture().await;
+async fn once_does_not_start_its_work_if_the_lease_is_lost_during_the_read() {
+    let Fixture { client, guard, clock, .. } = fixture().await;
     let fenced = client.fenced(&guard);
     let once = || within(fenced.once::<(), Error>("today", async { panic!("the work started") }));
-    store.raise_mark(7);
-    assert!(matches!(once().await, Err(Error::Store(StoreRefusal::StaleToken { .. }))));
-    store.raise_mark(0);
     // `join` polls in order, so the read starts before the suspend.
     let (result, ()) = join(once(), async { clock.suspend(TTL) }).await;
     assert_eq!(result, Err(Error::Lost(LostReason::ValidityExpired)));

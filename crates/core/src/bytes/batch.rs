@@ -83,6 +83,7 @@ enum_layout!(Command, "command" {
     7 => SetNote { request, note, sequence, author },
     8 => ReleaseRest { resource, token, work_stopped, up_to },
     9 => Withdraw { request, silent_after },
+    10 => Revoke { resource, token },
 });
 
 struct_layout!(Renew { tokens, requests, caller });

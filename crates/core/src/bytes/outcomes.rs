@@ -57,7 +57,7 @@ impl Field for ClaimAnswer {
                 writer.number(*place);
             }
             Standing::Held { token } => {
-                writer.byte(2 + u8::from(self.is_foreign));
+                writer.byte(2 + u8::from(self.is_foreign) + 2 * u8::from(self.is_revoked));
                 writer.field(token);
             }
         }
@@ -73,12 +73,12 @@ impl Field for ClaimAnswer {
         let (ttl, tag) = (reader.field()?, reader.byte("standing")?);
         let standing = match tag {
             1 => Standing::Waiting { place: reader.number("place")? },
-            2 | 3 => Standing::Held { token: reader.field()? },
+            2..=5 => Standing::Held { token: reader.field()? },
             other => return Err(bad("standing", other)),
         };
         let (valid_for_ms, kind) = (reader.number("valid_for")?, reader.field::<LeaseKind>()?);
         let slot = if kind.is_slot() { read_slot(reader)? } else { None };
-        let (proof, is_foreign) = (None, tag == 3);
+        let (proof, is_foreign, is_revoked) = (None, matches!(tag, 3 | 5), tag >= 4);
         Ok(Self {
             resource,
             holder,
@@ -90,6 +90,7 @@ impl Field for ClaimAnswer {
             valid_for_ms,
             proof,
             is_foreign,
+            is_revoked,
         })
     }
 }

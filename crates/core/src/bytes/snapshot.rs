@@ -8,7 +8,7 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use leasehold_types::{Caller, LeaseKind, PrincipalName};
+use leasehold_types::{Caller, FencingToken, LeaseKind, PrincipalName};
 
 use crate::bytes::codec::{DecodeError, Document, Reader, Writer, bad};
 use crate::bytes::fields::{read_slot, write_slot};
@@ -31,6 +31,7 @@ pub struct FrozenState {
     pub(crate) claims: ClaimSlab,
     ended: FrozenEndedIds,
     principals: Vec<(Caller, PrincipalName)>,
+    revoked: Vec<FencingToken>,
     /// A generous estimate of the encoded size.
     bytes: usize,
 }
@@ -58,6 +59,7 @@ impl FrozenState {
         principals.iter().for_each(|(_, name)| writer.field(name));
         let ended: Vec<&EndedId> = self.ended.iter().collect();
         writer.list(ended.into_iter(), |writer, id| id.write(writer));
+        writer.field(&self.revoked);
         writer.finish()
     }
 }
@@ -74,6 +76,7 @@ impl LeaseState {
             claims: self.claims.slab.freeze(),
             ended: self.ended_ids.freeze(),
             principals: named.map(|(caller, it)| (*caller, it.principal.clone())).collect(),
+            revoked: self.claims.revoked.iter().copied().collect(),
             bytes: self.claims.bytes as usize + 80 * self.claims.len() + 40 * self.ended_ids.len(),
         }
     }
@@ -99,6 +102,7 @@ impl LeaseState {
         for _ in 0..reader.length("ended ids", EndedId::BYTES_MIN)? {
             let _: EndedId = reader.field()?;
         }
+        let _: Vec<FencingToken> = reader.field()?;
         reader.finish()
     }
 
@@ -111,8 +115,13 @@ impl LeaseState {
     pub fn restore(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(Document::Snapshot, bytes)?;
         let (settings, counters) = (reader.field()?, reader.field()?);
-        let claims = read_claims(&mut reader)?;
+        let mut claims = read_claims(&mut reader)?;
         let ended_ids = read_ended_ids(&mut reader, &settings)?;
+        let revoked: Vec<FencingToken> = reader.field()?;
+        if !revoked.is_sorted_by(|a, b| a < b) {
+            return Err(DecodeError::BrokenInvariant { name: invariants::I5 });
+        }
+        claims.revoked = revoked.into_iter().collect();
         let version = reader.version;
         reader.finish()?;
         let state = Self { version, settings, counters, claims, ended_ids };

@@ -25,9 +25,9 @@ const BASIC_BATCH: &str = "0101 ac02 06 \
     06 80897a a08d06 80c2d72f 80c2d72f e807 80b89929 e0d403 c0843d fa01 8002 80dddb01 80808040 \
     07 a08d06 80c2d72f 80c2d72f e807 80b89929 e0d403 c0843d fa01 8002 80dddb01 80808040";
 
-/// Golden bytes for the optional features: claim options, `work_stopped`, notes, `ReleaseRest` and
-/// `Withdraw`.
-const EXTENDED_BATCH: &str = "0101 ac02 08 \
+/// Golden bytes for the optional features: claim options, `work_stopped`, notes, `ReleaseRest`,
+/// `Withdraw` and `Revoke`.
+const EXTENDED_BATCH: &str = "0101 ac02 09 \
     01 046c6f636b 03616e6e 616e6e20202020202020202020202020 904e 00 01 00000000 \
     01 03 05 c0843d 026869 \
     01 046c6f636b 03616e6e 616e6e20202020202020202020202020 904e 00 01 00000000 00 \
@@ -36,6 +36,7 @@ const EXTENDED_BATCH: &str = "0101 ac02 08 \
     07 616e6e20202020202020202020202020 026869 09 01 01 01 02612f \
     08 046c6f636b 07 01 ac02 \
     09 616e6e20202020202020202020202020 0107 \
+    0a 046c6f636b 07 \
     01 046c6f636b 03616e6e 616e6e20202020202020202020202020 904e 00 01 00000000 02 01 00 00 e0a712";
 
 fn extended_batch() -> Batch {
@@ -60,6 +61,7 @@ fn extended_batch() -> Batch {
         },
         continue_forced_release(&stopped(force("lock", 7)), Revision(300)),
         Command::Withdraw { request, silent_after: Some(Revision(7)) },
+        revoke("lock", 7),
         with_hold_at_least(300_000, acquire("ann")),
     ];
     Batch { version: DataVersion::OLDEST, at: LeaseTime(300), commands }
@@ -98,17 +100,18 @@ fn the_log_entry_format_of_version_1_is_stable() {
 fn the_snapshot_format_of_version_1_is_stable() {
     let mut state = LeaseState::new(settings());
     let [ann, bob, eve] = [acquire("ann"), wait("bob", 30_000), cancel("eve")];
-    state.apply(LeaseTime(1_000), &[ann, bob, eve]);
+    state.apply(LeaseTime(1_000), &[ann, bob, eve, revoke("lock", 1)]);
     let golden = "0401 \
         80897a a08d06 80c2d72f 80c2d72f e807 e0d403 e0d403 c0843d fa01 8002 80dddb01 80808040 \
-        e807 00 04 02 00 \
+        e807 00 06 02 00 \
         02 \
         046c6f636b 03616e6e 616e6e20202020202020202020202020 01 00000000 01 904e 904e f855 \
         02 01 e807 00 \
         046c6f636b 03626f62 626f6220202020202020202020202020 01 00000000 03 904e 904e f855 \
         01 e807 b0ea01 03 00 \
         01 \
-        65766520202020202020202020202020 02 e807 01 00000000 00";
+        65766520202020202020202020202020 02 e807 01 00000000 00 \
+        01 01";
     assert_eq!(state.snapshot(), hex(golden));
     assert_eq!(LeaseState::restore(&hex(golden)).expect("it reads").snapshot(), hex(golden));
 }
@@ -120,7 +123,7 @@ fn unknown_command_tags_are_refused() {
         .flat_map(|batch| &batch.commands)
         .map(|command| encode_commands(DataVersion::NEWEST, std::slice::from_ref(command))[3])
         .collect();
-    assert!(known.iter().copied().eq(1..=9));
+    assert!(known.iter().copied().eq(1..=10));
     let unknown = (0..=u8::MAX).filter(|byte| !known.contains(byte));
     for byte in unknown {
         let refused = decode_commands(&[2, 1, 1, byte]).expect_err("no such kind");
@@ -186,6 +189,7 @@ fn every_outcome() -> Vec<Outcome> {
         valid_for_ms: 1 << 40,
         proof: None,
         is_foreign: false,
+        is_revoked: false,
     };
     let by = HeldBy {
         holder: holder.clone(),
@@ -290,7 +294,7 @@ fn the_encoding_of_outcomes_and_claims_is_stable() {
     };
     let outcomes = encode_outcomes(DataVersion::OLDEST, &every_outcome());
     let snapshot = busy_state().snapshot();
-    assert_eq!([hash(&outcomes), hash(&snapshot)], [6183699730114332070, 5487872190619943772]);
+    assert_eq!([hash(&outcomes), hash(&snapshot)], [6183699730114332070, 1074150730710791508]);
 }
 
 /// A small change to a document. The result may still be valid.
@@ -440,11 +444,11 @@ fn restoring_an_inconsistent_snapshot_fails_and_reports_the_broken_invariant() {
 #[test]
 fn commands_are_refused_when_tokens_are_exhausted_even_at_revision_zero() {
     let fresh = LeaseState::new(settings()).snapshot();
-    // The last six bytes: no expiry cursor, revision 0, next token 1, no grace period, no claims
-    // and no ended ids.
-    let settings_end = fresh.len() - 6;
-    assert_eq!(fresh[settings_end..], [0, 0, 1, 0, 0, 0]);
-    let largest = hex("00 00 ffffffffffffffffff01 00 00 00");
+    // The last seven bytes: no expiry cursor, revision 0, next token 1, no grace period, no claims,
+    // no ended ids and no revoked tokens.
+    let settings_end = fresh.len() - 7;
+    assert_eq!(fresh[settings_end..], [0, 0, 1, 0, 0, 0, 0]);
+    let largest = hex("00 00 ffffffffffffffffff01 00 00 00 00");
     let snapshot = [&fresh[..settings_end], &largest].concat();
     let state = LeaseState::restore(&snapshot).expect("a state with all tokens issued");
     let state = check_from(state, &[(0, &[acquire("ann"), PULSE], &["EXHAUSTED"; 2])]);

@@ -12,8 +12,8 @@ use leasehold_types::{LeaseKind, LeaseTime, WaitLimit};
 
 use crate::support::history::History;
 use crate::support::script::{
-    PULSE, acquire_request, by, cancel, continue_forced_release, force, renew, set_note_numbered,
-    settings, slot_of, stopped, ttl, with_kind, with_lock_delay, with_note,
+    PULSE, acquire_request, by, cancel, continue_forced_release, force, renew, revoke,
+    set_note_numbered, settings, slot_of, stopped, ttl, with_kind, with_lock_delay, with_note,
 };
 
 /// The number of new claims per log entry, and the number of entries.
@@ -171,6 +171,10 @@ fn a_large_state_keeps_its_invariants_and_is_the_same_after_a_restore() {
     assert!(pool.in_lock_delay > 32 && pool.queue_length > 1_024 && queue.queue_length > 1_024);
 
     let Standing::Held { token } = file.lease.unwrap().claim.standing else { unreachable!() };
+    let events = replicas.apply(1, vec![revoke("file", token.get())]).events;
+    let revoked = events.iter().filter(|it| matches!(it.kind, EventKind::Revoked { .. })).count();
+    let last = replicas.state.resource_claims("file", usize::MAX).others.pop().unwrap();
+    assert!((revoked as u64) < file.holders && last.claim.is_revoked, "{revoked} events");
     let release = force("file", token.get());
     let answer = replicas.apply(1, vec![release.clone()]).outcomes.remove(0).answer;
     let Answer::ReleasedPart { up_to } = answer else { panic!("too few readers: {answer:?}") };

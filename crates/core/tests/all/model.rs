@@ -24,6 +24,7 @@ enum Action {
     AcquireAgain { which: Pick, variation: u8 },
     Renew { tokens: Vec<Pick>, requests: Vec<Pick>, caller: u64 },
     Release { which: Pick, elsewhere: bool, caller: Option<u64>, work_stopped: bool },
+    Revoke { which: Pick, elsewhere: bool },
     Cancel { which: Pick, caller: u64, work_stopped: bool },
     SetNote { which: Pick, note: u8, sequence: u64 },
     CancelUnknown { caller: u64 },
@@ -117,6 +118,8 @@ fn action() -> impl Strategy<Value = Action> {
         ).prop_map(|(which, elsewhere, caller, work_stopped)| {
             Action::Release { which, elsewhere, caller, work_stopped }
         }),
+        2 => (pick(), prop::bool::weighted(0.1))
+            .prop_map(|(which, elsewhere)| Action::Revoke { which, elsewhere }),
         3 => (pick(), caller(), any::<bool>()).prop_map(
             |(which, caller, work_stopped)| Action::Cancel { which, caller, work_stopped }
         ),
@@ -194,12 +197,15 @@ struct Coverage {
     slots: u64,
     slots_from_the_queue: u64,
     in_lock_delay: u64,
+    revoked_readers: u64,
+    renewals_after_revocation: u64,
 }
 
 impl Coverage {
     fn least(self) -> u64 {
-        let Self { shared_with_others, slots, slots_from_the_queue, in_lock_delay } = self;
-        shared_with_others.min(slots).min(slots_from_the_queue).min(in_lock_delay)
+        let Self { shared_with_others, slots, slots_from_the_queue, in_lock_delay, .. } = self;
+        let revoked = self.revoked_readers.min(self.renewals_after_revocation);
+        shared_with_others.min(slots).min(slots_from_the_queue).min(in_lock_delay).min(revoked)
     }
 
     fn add(&mut self, other: Self) {
@@ -207,6 +213,8 @@ impl Coverage {
         self.slots += other.slots;
         self.slots_from_the_queue += other.slots_from_the_queue;
         self.in_lock_delay += other.in_lock_delay;
+        self.revoked_readers += other.revoked_readers;
+        self.renewals_after_revocation += other.renewals_after_revocation;
     }
 }
 
@@ -304,7 +312,15 @@ impl Scenario {
                 matches!(&outcome.answer, Answer::Claim(claim) if claim.request == request)
             })
         };
+        for outcome in &applied.outcomes {
+            let Answer::Renewed(items) = &outcome.answer else { continue };
+            let revoked = items.iter().flatten().filter(|claim| claim.is_revoked);
+            self.coverage.renewals_after_revocation += revoked.count() as u64;
+        }
         for event in &applied.events {
+            let is_revoked = matches!(event.kind, EventKind::Revoked { .. });
+            self.coverage.revoked_readers +=
+                u64::from(is_revoked && event.lease_kind == LeaseKind::Shared);
             let EventKind::Granted { .. } = event.kind else { continue };
             self.coverage.slots += u64::from(event.slot.is_some());
             let from_queue = event.slot.is_some() && !at_once(event.request);
@@ -387,6 +403,11 @@ impl Scenario {
                     work_stopped: false,
                     connection: leasehold_types::ConnectionTag(self.unknown_ids % 3),
                 }
+            }
+            Action::Revoke { which, elsewhere } => {
+                let (resource, token) = self.token(which);
+                let resource = ResourceName::new(if *elsewhere { "other" } else { &resource });
+                Command::Revoke { resource: resource.expect("a name"), token }
             }
             Action::Configure { which, value, is_old } => self.configure(*which, *value, *is_old),
             Action::Withdraw { which, revisions_ago } => Command::Withdraw {
@@ -493,7 +514,8 @@ fn count_effective_commands(batch: &Batch, applied: &ApplyResult, was_due: bool)
     let changed = batch.commands.iter().zip(&applied.outcomes).filter(|(command, outcome)| {
         match &outcome.answer {
             Answer::Claim(claim) => applied.events.iter().any(|event| {
-                event.request == claim.request && matches!(command, Command::Acquire(_))
+                event.request == claim.request
+                    && matches!(command, Command::Acquire(_) | Command::Revoke { .. })
             }),
             Answer::Renewed(items) => items.iter().any(Result::is_ok),
             Answer::Released { was_held } => *was_held,

@@ -93,13 +93,14 @@ async fn wait_for_grant(
         tokio::select! {
             biased;
             Some(event) = event_receiver.events.recv() => match event.kind {
-                EventKind::Queued { .. } | EventKind::NoteSet { .. } => {}
+                EventKind::Queued { .. } | EventKind::NoteSet { .. } | EventKind::Revoked { .. } => {}
                 EventKind::Granted { token, ttl, deadline } => {
                     let renewed = renew_to_full_ttl(pipeline, context, &event, ttl).await;
-                    let standing = Standing::Held { token };
-                    let held = ClaimAnswer { standing, ttl, slot: event.slot, ..claim };
                     // If the renewal fails, the previous deadline is still valid.
-                    break (held, renewed.unwrap_or(deadline), event.revision);
+                    let (deadline, is_revoked) = renewed.unwrap_or((deadline, false));
+                    let (standing, slot) = (Standing::Held { token }, event.slot);
+                    let held = ClaimAnswer { standing, ttl, slot, is_revoked, ..claim };
+                    break (held, deadline, event.revision);
                 }
                 EventKind::Ended { why, .. } => return Err(refusal_for_end(why).into()),
             },
@@ -130,14 +131,15 @@ async fn wait_for_grant(
     Ok((ClaimAnswer { valid_for_ms: deadline.since_ms(acquired_at), ..held }, revision))
 }
 
-/// Renews a new lease once if its ttl is above 30 s, and returns the new deadline. This is needed
-/// because a waiting claim has a ttl of at most 30 s, and the grant does not extend its deadline.
+/// Renews a new lease once if its ttl is above 30 s. This is needed because a waiting claim has a
+/// ttl of at most 30 s, and the grant does not extend its deadline. Returns the new deadline, and
+/// whether the lease was revoked meanwhile.
 async fn renew_to_full_ttl(
     pipeline: &Pipeline,
     context: &Context,
     grant: &Event,
     ttl: LeaseTtl,
-) -> Option<LeaseTime> {
+) -> Option<(LeaseTime, bool)> {
     if ttl <= LeaseTtl::WAITING_MAX {
         return None;
     }
@@ -145,7 +147,8 @@ async fn renew_to_full_ttl(
     let renew = Command::Renew(Renew { tokens: Vec::new(), requests, caller });
     let Outcome { at, answer, .. } = pipeline.commit(context, renew).await.ok()?;
     let Answer::Renewed(items) = answer else { return None };
-    Some(at.plus_ms(items.first()?.as_ref().ok()?.valid_for_ms))
+    let lease = items.first()?.as_ref().ok()?;
+    Some((at.plus_ms(lease.valid_for_ms), lease.is_revoked))
 }
 
 /// The refusal for a claim that ended. A wait that timed out gets a distinct refusal.

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use leasehold_access::rpcs::{self, Rpc};
-use leasehold_api::Problem;
 use leasehold_api::pb::admin::v1 as pb;
+use leasehold_api::{Problem, duration_from_ms};
 use leasehold_clock::first_token_now;
 use leasehold_core::{
-    Answer, Command, FrozenState, LeaseState, LongLease, Settings, SettingsChange, Summary,
+    Answer, Command, FrozenState, LeaseState, LongLease, Outcome, Settings, SettingsChange, Summary,
 };
 use leasehold_disk::DiskId;
 use leasehold_host::{AuditGuard, Context};
@@ -25,7 +25,7 @@ use leasehold_types::{
 
 use crate::admission::Policy;
 use crate::config::{settings_as_text, with_setting, with_settings};
-use crate::pipeline::{Call, Pipeline};
+use crate::pipeline::{Call, Pipeline, redact_other_lease, unexpected};
 
 /// How long a transfer of leadership may take.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -33,6 +33,8 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 const LONGEST_CLAIMS_LISTED: usize = 10;
 /// The maximum grace period of a new cluster.
 const GRACE_PERIOD_MAX_MS: u64 = 366 * 24 * 3_600_000;
+/// The name of a Revoke call in the audit log.
+const REVOCATION: &str = "revocation";
 
 impl Call for pb::NodeInfoRequest {
     const RPC: Rpc = rpcs::NODE_INFO;
@@ -224,6 +226,42 @@ impl Call for pb::TransferLeaderRequest {
     }
 }
 
+impl Call for pb::RevokeRequest {
+    const RPC: Rpc = rpcs::REVOKE;
+    type Response = pb::RevokeResponse;
+
+    fn name(&self) -> &str {
+        &self.resource
+    }
+
+    async fn serve(
+        self,
+        pipeline: &Arc<Pipeline>,
+        context: Context,
+    ) -> Result<Self::Response, Problem> {
+        let Self { resource, token, reason, validate_only } = self;
+        let act = Intervention::new(&resource, token, reason)?;
+        let (resource, token) = (act.resource.clone(), act.token);
+        let (revision, lease) = if validate_only {
+            pipeline.node.barrier().await?;
+            let asked = resource.clone();
+            let read = move |it: &LeaseState| (it.revision(), it.lease_with_token(&asked, token));
+            let (revision, lease) = pipeline.node.query(read).await?;
+            (revision, lease.map_err(|refusal| redact_other_lease(&context, refusal))?)
+        } else {
+            let (own, caller) = (pipeline.clone(), context.clone());
+            let commit =
+                async move { own.commit(&caller, Command::Revoke { resource, token }).await };
+            match act.run(pipeline, context, REVOCATION, commit).await? {
+                Outcome { revision, answer: Answer::Claim(lease), .. } => (revision, lease),
+                other => return Err(unexpected(&other.answer)),
+            }
+        };
+        let ends_in = Some(duration_from_ms(lease.valid_for_ms));
+        Ok(pb::RevokeResponse { revision: revision.0, ends_in })
+    }
+}
+
 impl Call for pb::ForceReleaseRequest {
     const RPC: Rpc = rpcs::FORCE_RELEASE;
     type Response = pb::ForceReleaseResponse;
@@ -238,28 +276,59 @@ impl Call for pb::ForceReleaseRequest {
         context: Context,
     ) -> Result<Self::Response, Problem> {
         let Self { resource, token, reason, work_stopped } = self;
-        let (resource, token) = (ResourceName::new(&resource)?, FencingToken::from_wire(token)?);
+        let act = Intervention::new(&resource, token, reason)?;
+        let (own, caller) = (pipeline.clone(), context.clone());
+        let (resource, token) = (act.resource.clone(), act.token);
+        let release =
+            async move { release_in_steps(&own, &caller, &resource, token, work_stopped).await };
+        let action =
+            if work_stopped { "forced release without lock-delay" } else { "forced release" };
+        act.run(pipeline, context, action, release).await
+    }
+}
+
+/// An operator's request to revoke or force-release the lease of another client.
+struct Intervention {
+    resource: ResourceName,
+    token: FencingToken,
+    reason: String,
+}
+
+impl Intervention {
+    fn new(resource: &str, token: u64, reason: String) -> Result<Self, BadField> {
+        let (resource, token) = (ResourceName::new(resource)?, FencingToken::from_wire(token)?);
         check_text("reason", &reason, 1..=256, "1 to 256 bytes without control characters")?;
+        Ok(Self { resource, token, reason })
+    }
+
+    /// Runs `commit`, and records the operator's reason in the history and the audit log.
+    async fn run<T: Send + 'static>(
+        self,
+        pipeline: &Arc<Pipeline>,
+        context: Context,
+        action: &'static str,
+        commit: impl Future<Output = Result<T, Problem>> + Send + 'static,
+    ) -> Result<T, Problem> {
+        let Self { resource, token, reason } = self;
         let (own, (reply, outcome)) = (pipeline.clone(), tokio::sync::oneshot::channel());
-        let release = async move {
-            let released = release_in_steps(&own, &context, &resource, token, work_stopped).await;
-            let audit =
-                if work_stopped { "forced release without lock-delay" } else { "forced release" };
-            if released.is_ok() {
+        let task = async move {
+            let result = commit.await;
+            if result.is_ok() {
                 own.history.on_forced_release(pb::ForcedRelease {
                     resource: resource.to_string(),
                     token: token.get(),
                     principal: context.call.principal.to_string(),
                     reason: reason.clone(),
+                    is_revocation: action == REVOCATION,
                 });
             }
             let reason = format!("token {token}: {reason}");
-            AuditGuard::begin(&context, audit, resource.as_str(), &reason).record(&released);
-            drop(reply.send(released));
+            AuditGuard::begin(&context, action, resource.as_str(), &reason).record(&result);
+            drop(reply.send(result));
         };
         // Runs in a separate task, so that cancelling the call cannot leave shared leases partly
         // released or skip the audit line.
-        pipeline.node.runtime().spawn(release.boxed());
+        pipeline.node.runtime().spawn(task.boxed());
         outcome.await.map_err(|_| Fault::OutcomeUnknown { why: "the node stopped".to_owned() })?
     }
 }

@@ -180,6 +180,7 @@ fn live_claims(
             renewed_ms: times.time_of(LeaseTime(renewed)),
             end_ms: times.time_of(deadline),
             ttl_ms: claim.ttl.as_ms(),
+            is_revoked: claim.is_revoked,
             ..Default::default()
         }
     };

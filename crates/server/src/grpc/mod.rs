@@ -106,6 +106,7 @@ routes! {
         configure: admin::ConfigureRequest,
         backup: admin::BackupRequest,
         transfer_leader: admin::TransferLeaderRequest,
+        revoke: admin::RevokeRequest,
         force_release: admin::ForceReleaseRequest,
     }
 }

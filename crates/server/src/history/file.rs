@@ -125,6 +125,7 @@ fn record(saved: &pb::ClaimRecord) -> Result<Record, BadField> {
         ttl_ms: saved.ttl_ms as u32,
         lock_delay_ms: saved.lock_delay_ms as u32,
         late_renewal_ms: saved.late_renewal_ms as u32,
+        is_revoked: saved.is_revoked,
     })
 }
 
@@ -151,6 +152,7 @@ mod tests {
             lock_delay_ms: 8,
             late_renewal_ms: 9,
             note: String::new(),
+            is_revoked: true,
         };
         assert_eq!(record(&saved).expect("a valid record").to_wire(|at| at.0), saved);
     }

@@ -36,7 +36,7 @@ const LATENCY_MIN: Duration = Duration::from_millis(250);
 /// The time in which a follower usually notices that its leader is gone.
 const LEADER_LOSS_DETECTION_MS: u64 = 2_000;
 /// In addition to `history_records_max` released leases, the history keeps `history_records_max /
-/// LOST_LEASES_DIVISOR` expired and force-released leases.
+/// LOST_LEASES_DIVISOR` expired, revoked and force-released leases.
 const LOST_LEASES_DIVISOR: usize = 20;
 
 /// A lease that has ended.
@@ -53,6 +53,7 @@ struct Record {
     ttl_ms: u32,
     lock_delay_ms: u32,
     late_renewal_ms: u32,
+    is_revoked: bool,
 }
 
 /// The resource and the holder, in one allocation. They are copied, because the originals would pin
@@ -196,8 +197,9 @@ impl History {
                 ttl_ms: event.details.ttl_ms,
                 lock_delay_ms: event.details.lock_delay_ms,
                 late_renewal_ms: late.map_or(0, |(_, silence_ms)| silence_ms as u32),
+                is_revoked: event.details.was_revoked,
             };
-            if end != ClaimState::Released {
+            if record.is_incident() {
                 self.log(&record, batch.is_proposed_here);
             }
             self.add(state, record);
@@ -212,8 +214,11 @@ impl History {
         let (resource, holder) = (names.resource(), names.holder());
         let prefixes = &self.monitor.prefixes;
         let prefix = prefixes.labels().nth(prefixes.group_of(resource));
-        let how =
-            if record.state == ClaimState::Forced { "was released by force" } else { "expired" };
+        let how = match record.state {
+            ClaimState::Forced => "was released by force",
+            _ if record.is_revoked => "ended after its revocation",
+            _ => "expired",
+        };
         tracing::info!(
             name: INCIDENT, target: "audit", %resource, %holder, token, ttl_ms, prefix, leader,
             "a lease {how}"
@@ -223,7 +228,7 @@ impl History {
     #[inline]
     fn add(&self, state: &mut State, record: Record) {
         let group = self.monitor.prefixes.group_of(record.names.resource());
-        let ring = &mut state.rings[2 * group + usize::from(record.state != ClaimState::Released)];
+        let ring = &mut state.rings[2 * group + usize::from(record.is_incident())];
         ring.records.push_back(record);
         if ring.records.len() > ring.records_max
             && let Some(oldest) = ring.records.pop_front()
@@ -301,7 +306,7 @@ impl History {
         }
     }
 
-    /// Records the reason for a forced release, because the Raft log does not contain it.
+    /// Records the reason for a revocation or a forced release, because the Raft log lacks it.
     pub(crate) fn on_forced_release(&self, forced: pb::ForcedRelease) {
         push_bounded(&mut self.state.lock().forced, forced);
     }
@@ -372,6 +377,11 @@ fn push_bounded<T>(queue: &mut VecDeque<T>, item: T) {
 }
 
 impl Record {
+    /// Whether the lease ended against its holder's will.
+    fn is_incident(&self) -> bool {
+        self.state != ClaimState::Released || self.is_revoked
+    }
+
     fn to_wire(&self, time_of: impl Fn(LeaseTime) -> u64) -> pb::ClaimRecord {
         let (kind, slots) = leasehold_api::kind_to_wire(self.kind);
         pb::ClaimRecord {
@@ -389,6 +399,7 @@ impl Record {
             lock_delay_ms: self.lock_delay_ms.into(),
             late_renewal_ms: self.late_renewal_ms.into(),
             note: String::new(),
+            is_revoked: self.is_revoked,
         }
     }
 }

@@ -38,6 +38,8 @@ pub enum EventKind {
     Queued,
     /// The claim's note has changed.
     NoteSet,
+    /// An operator has revoked the lease, which is still held.
+    Revoked,
     /// The client released or cancelled the claim.
     Released,
     /// The claim's ttl or its wait limit has run out.

@@ -73,7 +73,7 @@ fn every_mutation_refers_to_known_rules_and_breaks_safety_or_security() {
             .is_some_and(|n| (1..=most).contains(&n))
     };
     let known = [
-        ("I", 8),
+        ("I", 9),
         ("F", 3),
         ("C", 1),
         ("L", 5),

@@ -19,10 +19,15 @@ use super::clocks::MachineClocks;
 use super::event::{EventSender, SimEvent};
 use super::network::{Host, Network};
 use super::process::{self, Pid, ProcessRuntime, WORLD, true_time};
+use leasehold_api::pb::store::v1::AdoptRequest;
+use leasehold_api::pb::store::v1::store_admin_service_client::StoreAdminServiceClient;
+use leasehold_client::internal::call_store;
+use leasehold_client::{Error, Listing};
 use leasehold_history::record::Record;
 use leasehold_testkit::clients::{
     self, ClientEnv, Journal, Outcome, Prober, Worker, WorkloadConfig,
 };
+use leasehold_types::{ClaimAnswer, Standing};
 
 /// The configuration of a client process.
 pub(crate) struct ProcessConfig {
@@ -38,6 +43,8 @@ pub(crate) struct ProcessConfig {
     pub(crate) rng: fastrand::Rng,
     pub(crate) workload: WorkloadConfig,
     pub(crate) workers: u64,
+    /// Whether an operator revokes leases, and raises the floor of the store above them.
+    pub(crate) has_interventions: bool,
     pub(crate) progress: Arc<RunPhase>,
 }
 
@@ -61,6 +68,15 @@ pub(crate) async fn run(boot: ProcessConfig) {
         let admin =
             Admin::new(lease_config(&name, boot.nodes, &connector, &boot.clocks, &boot.ids));
         let (reporter, ending) = (boot.reporter.clone(), boot.progress.is_ending.clone());
+        if boot.has_interventions {
+            let operator = Intervener {
+                admin: admin.clone(),
+                leases: leases.clone(),
+                store: store.clone(),
+                reporter: reporter.clone(),
+            };
+            drop(ProcessRuntime::spawn(operator.run(rng.fork(), boot.progress.clone())));
+        }
         drop(ProcessRuntime::spawn(prune(admin, store.clone(), rng.fork(), reporter, ending)));
     }
     let notes = SimClientEnv {
@@ -131,6 +147,48 @@ async fn prune(
             let (deleted, is_held_back) = (pruned.deleted, pruned.oldest_lease.is_some());
             reporter.emit(SimEvent::Pruned { deleted, is_held_back });
         }
+    }
+}
+
+/// An operator who takes leases away while the faults last.
+struct Intervener {
+    admin: Admin,
+    leases: Client,
+    store: StoreClient,
+    reporter: EventSender,
+}
+
+impl Intervener {
+    /// Ignores all errors, because a failed call may take effect or not, like a successful one.
+    async fn run(self, mut rng: fastrand::Rng, progress: Arc<RunPhase>) {
+        loop {
+            process::sleep(Duration::from_millis(rng.u64(..2_000))).await;
+            let listing = self.leases.list("").await;
+            if progress.faults_are_over.load(Ordering::Relaxed) {
+                return;
+            }
+            let Ok(Listing { resources, next_token, .. }) = listing else { continue };
+            let leases = resources.into_iter().filter_map(|resource| resource.lease);
+            let leases =
+                Vec::from_iter(leases.filter(|it| it.holder.as_str().starts_with("client-")));
+            match rng.choice(leases) {
+                Some(_) if rng.u8(..6) == 0 => _ = self.raise_floor(next_token).await,
+                Some(ClaimAnswer { resource, standing: Standing::Held { token }, .. }) => {
+                    _ = self.admin.revoke(resource.as_str(), token, "a simulation").await;
+                }
+                _ => {}
+            }
+        }
+    }
+
+    async fn raise_floor(&self, floor: u64) -> Result<(), Error> {
+        let cluster_id = self.leases.cluster_id().await?.to_string();
+        self.reporter.emit(SimEvent::RaisingFloor { floor });
+        let request = &AdoptRequest { cluster_id, first_token: floor, database_id: 0 };
+        let adopt = |channel| async move {
+            Ok(StoreAdminServiceClient::new(channel).adopt(request.clone()).await.map(drop)?)
+        };
+        call_store(&self.store, adopt).await
     }
 }
 

@@ -51,6 +51,8 @@ pub(crate) enum SimEvent {
     FaultFree { is_fault_free: bool },
     /// An operator has pruned the store.
     Pruned { deleted: u64, is_held_back: bool },
+    /// An operator is about to raise the floor of the store above all live leases, as a restore does.
+    RaisingFloor { floor: u64 },
     /// The store has stopped because its disk failed.
     StoreFailed { why: String },
 }

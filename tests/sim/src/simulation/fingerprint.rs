@@ -58,6 +58,7 @@ impl TraceHasher {
             SimEvent::Pruned { deleted, is_held_back } => {
                 self.all([31, *deleted, u64::from(*is_held_back)])
             }
+            SimEvent::RaisingFloor { floor } => self.all([32, *floor]),
             SimEvent::StoreFailed { why } => self.text(22, why),
             SimEvent::LogsOnDisk { index, logs } => {
                 self.all([25, *index]);
@@ -141,6 +142,7 @@ impl TraceHasher {
             }
             EventKind::Queued { place, ttl } => self.all([2, *place, ttl.as_ms()]),
             EventKind::NoteSet { .. } => self.all([4]),
+            EventKind::Revoked { token } => self.all([5, token.get()]),
             EventKind::Ended { token, why } => {
                 self.all([3, token.map_or(0, FencingToken::get), *why as u64]);
             }

@@ -133,6 +133,7 @@ impl World {
             rng: stream("applications"),
             workload: workload(plan),
             workers: plan.jobs,
+            has_interventions: plan.slow.is_none() && plan.mutation.is_none(),
             progress: self.progress.clone(),
         };
         process::spawn_in(pid, client::run(boot));

@@ -28,13 +28,16 @@ pub struct Stats {
 }
 
 /// Minimum counts per thousand seeds, about a third of the typical values.
-const EXPECTED: [(&str, u64); 34] = [
+const EXPECTED: [(&str, u64); 37] = [
     ("grants", 12_000),
     ("shared leases", 2_000),
     ("slots", 2_000),
     ("notes replaced", 2_000),
     ("claims queued", 14_000),
     ("expiries", 1_000),
+    ("revocations", 1_000),
+    ("expiries of revoked leases", 100),
+    ("floors raised above live leases", 200),
     ("releases", 10_000),
     ("cancels", 2_500),
     ("waits timed out", 5_000),
@@ -123,6 +126,7 @@ impl Stats {
             {
                 self.count("reads below a floor");
             }
+            SimEvent::RaisingFloor { .. } => self.count("floors raised above live leases"),
             SimEvent::FellBehind { .. } => self.count("changes lost by services"),
             SimEvent::State { state, .. } if state.ends_left => self.count("expiries deferred"),
             _ => {}
@@ -158,8 +162,12 @@ impl Stats {
                 }
                 EventKind::Granted { .. } if event.slot.is_some() => "slots",
                 EventKind::NoteSet { .. } => "notes replaced",
+                EventKind::Revoked { .. } => "revocations",
                 EventKind::Granted { .. } => "grants",
                 EventKind::Queued { .. } => "claims queued",
+                EventKind::Ended { why: EndReason::Expired, .. } if event.details.was_revoked => {
+                    "expiries of revoked leases"
+                }
                 EventKind::Ended { why: EndReason::Expired, .. } => "expiries",
                 EventKind::Ended { why: EndReason::Released | EndReason::Forced, .. } => "releases",
                 EventKind::Ended { why: EndReason::Cancelled, .. } => "cancels",

@@ -190,6 +190,10 @@ pub(super) fn answered<T, A>(
     answer: Result<T, Error>,
     convert: impl FnOnce(T) -> A,
 ) -> Outcome<Answer<A>> {
+    let answer = answer.map_err(|error| match error {
+        Error::Lost(reason) => reason.store_refusal().map_or(error, Error::Store),
+        error => error,
+    });
     Ok(match answer {
         Ok(answer) => Answer::Ok(convert(answer)),
         Err(Error::Store(StoreRefusal::StaleToken { mark_token, mark_sequence, .. })) => {

@@ -76,6 +76,7 @@ pub fn kind_and_token(kind: &WatchEventKind) -> (EventKind, Option<FencingToken>
         WatchEventKind::Granted { token, .. } => (EventKind::Granted, Some(*token)),
         WatchEventKind::Queued { .. } => (EventKind::Queued, None),
         WatchEventKind::NoteSet { .. } => (EventKind::NoteSet, None),
+        WatchEventKind::Revoked { .. } => (EventKind::Revoked, None),
         WatchEventKind::Released { token } => (EventKind::Released, *token),
         WatchEventKind::Expired { token } => (EventKind::Expired, *token),
         _ => panic!("histories cannot record {kind:?}"),

@@ -31,7 +31,7 @@ const EMPTY: &str = "move the files out of its data directory, and start it agai
 pub enum Severity {
     /// The cluster or the store does not serve, or a safety guarantee is at risk.
     Down,
-    /// The cluster and the store serve, but one more failure can stop them.
+    /// The cluster and the store serve, but one more failure can stop them, or a resource is stuck.
     Degraded,
     /// The cluster and the store are healthy, but something needs attention.
     Warning,

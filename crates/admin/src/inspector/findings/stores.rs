@@ -1,11 +1,12 @@
-//! Checks that the stores can write, and belong to this cluster.
+//! Checks that the stores can write, belong to this cluster, and accept the tokens of live leases.
 
+use leasehold_client::StoreStatus;
 use leasehold_clock::first_token_now;
 use leasehold_types::{StoreRefusal, UNBOUND_REMEDY};
 
 use super::Severity::{Degraded, Down, Warning};
 use super::{Checks, group_by_value};
-use crate::inspector::survey::Server;
+use crate::inspector::survey::{RefusedLease, Server};
 
 impl Checks<'_> {
     pub(super) fn check_stores(&mut self, pinned: &str) {
@@ -29,6 +30,15 @@ impl Checks<'_> {
         }
         for server @ Server { name, answer, .. } in stores() {
             let Some((status, _)) = &server.store else { continue };
+            // A new lease would not help against a token that the cluster has not issued. If that
+            // was a floor and has been lowered since, the leases below the new floor stay refused.
+            let is_real = |mark: u64| last_token.is_none_or(|last| mark <= last + 1);
+            let floor = status.as_ref().map_or(0, |it| it.floor.max(it.highest_prefix_floor));
+            for lease in &server.refused_leases.live {
+                if is_real(lease.mark) || is_real(floor) && lease.token < floor {
+                    self.report_refused_lease(lease);
+                }
+            }
             let (severity, reason, problem, remedy) = match status {
                 _ if answer.unready == StoreRefusal::Unbound.to_string() => {
                     let problem = "is unbound: it is new, or has lost its data";
@@ -46,7 +56,7 @@ impl Checks<'_> {
                 }
                 Ok(it) if last_token.is_some_and(|last| it.last_known_token() > last) => {
                     let token = it.last_known_token();
-                    let remedy = self.remedy_for_unknown_token(token, last_token);
+                    let remedy = self.remedy_for_unknown_token(it, last_token);
                     let problem =
                         format!("has seen token {token}, which the cluster has not issued");
                     (Down, "STORE_AHEAD", problem, remedy)
@@ -66,17 +76,43 @@ impl Checks<'_> {
                     format!("did not report its status: {why}"),
                     "raise --timeout".into(),
                 ),
-                Ok(_) => continue,
+                Ok(_) => {
+                    let Some(why) = &server.refused_leases.error else { continue };
+                    let problem = format!("may refuse live leases, which was not checked: {why}");
+                    (Warning, "NO_ANSWER", problem, "raise --timeout".into())
+                }
             };
             self.add(severity, reason, [name, &format!("the store {name} {problem}"), &remedy]);
         }
     }
 
-    fn remedy_for_unknown_token(&self, token: u64, last_token: Option<u64>) -> String {
-        let reset = format!(
-            "run `leasehold data reset-mark RESOURCE`. To find the resource, search the store's \
-             log for a refused request with mark={token}"
+    /// The finding has no server, so that stores with one database report a lease only once.
+    fn report_refused_lease(&mut self, lease: &RefusedLease) {
+        let RefusedLease { resource, holder, token, .. } = lease;
+        let problem = format!(
+            "{holder} holds {resource} with token {token}, which the store refuses, so nobody can \
+             write there"
         );
+        let remedy = format!(
+            "run `leasehold revoke {} --token {token} --reason 'the store refuses its token'`",
+            shell_word(resource)
+        );
+        self.add(Degraded, "LEASE_REFUSED", ["", &problem, &remedy]);
+    }
+
+    fn remedy_for_unknown_token(&self, store: &StoreStatus, last_token: Option<u64>) -> String {
+        let token = store.last_known_token();
+        // The floors come first, because no mark can be reset to a token below them.
+        let floor = store.floor.max(store.highest_prefix_floor);
+        let reset = match Some(floor.saturating_sub(1)) > last_token {
+            true => "run `leasehold data lower-floor --mistyped`. If the store's config sets this \
+                     floor, first correct it, and restart the store"
+                .to_owned(),
+            false => format!(
+                "run `leasehold data reset-mark RESOURCE`. To find the resource, search the \
+                 store's log for a refused request with mark={token}"
+            ),
+        };
         // A real token never exceeds `first_token_now()`, because the first token is derived from
         // the wall clock, and tokens grow more slowly than that clock value.
         if (last_token..Some(token)).contains(&first_token_now()) {
@@ -88,5 +124,13 @@ impl Checks<'_> {
              {reset}",
             self.rebuild_instructions(&format!(" --above {token}"))
         )
+    }
+}
+
+/// Quotes a name for a command that an operator copies into a shell. Clients choose the names.
+fn shell_word(name: &str) -> String {
+    match name.chars().all(|it| it.is_ascii_alphanumeric() || "/_-.:".contains(it)) {
+        true => name.to_owned(),
+        false => format!("'{}'", name.replace('\'', r"'\''")),
     }
 }

@@ -170,6 +170,11 @@ async fn a_fault_of_all_running_nodes_is_listed_before_the_stopped_node() {
         (|it| it.node().members.clear(), "Down NO_ANSWER"),
         // The nodes lag behind the test commit, so the store is not ahead.
         (|it| (it.node().revision, it.node().last_token) = (0, 1), "Degraded MEMBER_MISSING"),
+        // Their status trails the test commit only for a moment.
+        (
+            |it| (it.trailing_statuses, it.node().last_token) = (3, 1),
+            "Down STORE_AHEAD, Down STORE_AHEAD, Degraded MEMBER_MISSING",
+        ),
     ];
     for (inject, expected) in rows {
         let mut servers = after(&[Event::Stop(2)]);

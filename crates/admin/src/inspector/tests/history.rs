@@ -101,7 +101,14 @@ fn slow(node: &mut HistoryResponse, to_ms: u64, latency_ms: u64) {
 
 fn force(node: &mut HistoryResponse, token: u64, lock_delay_ms: u64) {
     let [resource, principal, reason] = ["r", "ann", "stuck"].map(Into::into);
-    node.forced_releases.push(pb::ForcedRelease { resource, token, principal, reason });
+    let is_revocation = false;
+    node.forced_releases.push(pb::ForcedRelease {
+        resource,
+        token,
+        principal,
+        reason,
+        is_revocation,
+    });
     node.claims[0].lock_delay_ms = lock_delay_ms;
 }
 

@@ -50,6 +50,8 @@ pub(super) struct FakeServer {
     pub(super) failing_commits: u32,
     /// Whether the node forwards commits, but does not apply them.
     pub(super) is_stuck: bool,
+    /// How many of the next statuses lack the newest revision.
+    pub(super) trailing_statuses: u32,
     /// Whether the server sees a new token every millisecond.
     pub(super) is_busy: bool,
     pub(super) pings: BTreeMap<u64, PingResponse>,
@@ -86,6 +88,10 @@ impl FakeServer {
                 self.diagnosis.encode_to_vec()
             }
             "DiagnosticsService/History" => self.history.encode_to_vec(),
+            "ClusterService/Status" if self.trailing_statuses > 0 => {
+                self.trailing_statuses -= 1;
+                lease::StatusResponse { revision: 0, ..self.node().clone() }.encode_to_vec()
+            }
             "ClusterService/Status" => self.node().encode_to_vec(),
             "StoreService/Status" => self.store.as_ref()?.encode_to_vec(),
             "AdminService/Ping" if self.failing_pings > 0 => {

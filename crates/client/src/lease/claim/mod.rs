@@ -28,6 +28,8 @@
 //!   acquire of this program need not wait for it to expire.
 //! * Only the application knows whether its work has stopped. So a lease that the client itself
 //!   gives up keeps its lock-delay, unless the application never received the lease.
+//! * A revoked lease is not renewed, and its holder gets a stop notice. If the application does not
+//!   have the lease yet, the claim cancels its request id, and acquires again.
 //! * A refusal is reported only when no earlier attempt can still be granted. So if attempts are
 //!   unanswered, the claim first cancels its request id.
 
@@ -421,17 +423,22 @@ impl Claim {
     }
 
     fn expire_if_due(&mut self, step: &mut Step<'_>) {
-        let passed = self.validity.is_none_or(|validity| validity.bound().has_come(&step.now));
-        if let (Phase::Held { token }, true) = (&self.phase, passed) {
-            let token = *token;
-            step.events.push(ClaimEvent::Lost(LostReason::ValidityExpired));
+        if let (&Phase::Held { token }, Some(validity)) = (&self.phase, self.validity)
+            && validity.bound().has_come(&step.now)
+        {
+            step.events.push(ClaimEvent::Lost(validity.expiry_reason()));
             self.release(token, AfterEnd::Forget, step);
         }
     }
 
-    /// Stops renewing the lease at this moment.
-    pub(crate) fn renew_until(&mut self, end: Moment) {
-        self.renewals = Renewals::Until(end);
+    /// Stops renewing the lease at this moment, unless it stops earlier.
+    pub(crate) fn renew_until(&mut self, end: Moment, step: &mut Step<'_>) {
+        match self.renewals {
+            Renewals::Until(other) if other.remaining(&step.now) < end.remaining(&step.now) => {}
+            Renewals::Until(_) | Renewals::Unlimited => self.renewals = Renewals::Until(end),
+            Renewals::Stopped => {}
+        }
+        self.report_notice(step);
     }
 
     /// Wakes the application if a stop notice is due. The guard also checks this on every read.

@@ -7,7 +7,7 @@ use leasehold_clock::Reading;
 use leasehold_types::{ClaimAnswer, EndReason, Fault, Refusal, Standing};
 
 use crate::error::{Error, LostReason};
-use crate::lease::claim::{AfterEnd, Claim, ClaimEvent, Phase, Step};
+use crate::lease::claim::{AfterEnd, Claim, ClaimEvent, Phase, Renewals, Step};
 use crate::lease::message::PushedGrant;
 use crate::lease::validity::Validity;
 
@@ -202,6 +202,9 @@ impl Claim {
         }
         self.update_validity(sent, answer, step);
         match (&self.phase, answer.standing) {
+            (Phase::Acquiring | Phase::Accepted, _) if answer.is_revoked => {
+                return self.cancel_then(AfterEnd::Reacquire, step);
+            }
             (Phase::Acquiring, Standing::Waiting { .. }) => self.phase = Phase::Accepted,
             // The claim was granted from the queue and still has the short deadline of a waiting
             // claim. It must be renewed before it counts as held.
@@ -227,15 +230,22 @@ impl Claim {
         let valid_for = Duration::from_millis(answer.valid_for_ms);
         let fresh = Validity::proven(sent, valid_for, self.ttl.as_duration());
         let fresh = fresh.with_proof(answer.proof);
-        let improved = match &mut self.validity {
+        let mut has_changed = match &mut self.validity {
             Some(known) => known.extend_to(fresh, &step.now),
             none => {
                 *none = Some(fresh);
                 true
             }
         };
-        if let (Phase::Held { .. }, true, Some(validity)) = (&self.phase, improved, self.validity) {
-            step.events.push(ClaimEvent::ValidityChanged(validity));
+        let (Phase::Held { .. }, Some(validity)) = (&self.phase, &mut self.validity) else {
+            return;
+        };
+        if answer.is_revoked {
+            self.renewals = Renewals::Stopped;
+            has_changed |= validity.mark_revoked();
+        }
+        if has_changed {
+            step.events.push(ClaimEvent::ValidityChanged(*validity));
         }
     }
 

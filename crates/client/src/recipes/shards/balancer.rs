@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use super::{Shard, ShardsBuilder};
-use crate::error::Error;
+use crate::error::{Error, LostReason};
 use crate::lease::guard::LeaseGuard;
 
 /// Maximum number of queued claims per worker. A larger rebalance takes several rounds.
@@ -35,10 +35,13 @@ pub(super) struct Balancer<'a> {
     granted: mpsc::UnboundedSender<Shard>,
     /// The worker advertises itself as failing until this time, so that others take over its share.
     failing_until: &'a watch::Sender<Instant>,
-    /// The shards that were not asked to stop. Only these count towards the worker's share.
+    /// The shards that were not asked to stop, or are in `pauses`. Only these count towards the
+    /// worker's share.
     active: BTreeMap<FencingToken, Arc<LeaseGuard>>,
     /// One future per shard, which yields the token when the shard gets a stop notice or ends.
     notices: FuturesUnordered<BoxFuture<'static, FencingToken>>,
+    /// The backoffs of shards whose tokens a store has refused. Each yields the token at its end.
+    pauses: FuturesUnordered<BoxFuture<'a, FencingToken>>,
     /// Futures that wait for a shard's work or backoff. They yield the lease if a backoff is
     /// needed.
     supervisors: FuturesUnordered<BoxFuture<'a, Option<Arc<LeaseGuard>>>>,
@@ -52,8 +55,8 @@ impl<'a> Balancer<'a> {
         granted: mpsc::UnboundedSender<Shard>,
         failing_until: &'a watch::Sender<Instant>,
     ) -> Self {
-        let (active, notices, supervisors, failures) = Default::default();
-        Self { options, granted, failing_until, active, notices, supervisors, failures }
+        let (active, notices, pauses, supervisors, failures) = Default::default();
+        Self { options, granted, failing_until, active, notices, pauses, supervisors, failures }
     }
 
     fn runtime(&self) -> &'a dyn Runtime {
@@ -85,7 +88,8 @@ impl<'a> Balancer<'a> {
             };
             tokio::select! {
                 biased;
-                Some(token) = self.notices.next() => drop(self.active.remove(&token)),
+                Some(token) = self.notices.next() => self.on_notice(token),
+                Some(token) = self.pauses.next() => drop(self.active.remove(&token)),
                 Ok(()) = shares.changed() => {}
                 Some(failed) = self.supervisors.next() => if let Some(lease) = failed {
                     self.back_off(lease);
@@ -122,10 +126,20 @@ impl<'a> Balancer<'a> {
         }
     }
 
-    /// Abandons a shard only after a backoff, because the next claim would get it again
-    /// immediately.
-    fn back_off(&mut self, lease: Arc<LeaseGuard>) {
-        let (runtime, now) = (self.runtime(), self.runtime().now());
+    /// Makes room for another shard. After a store's refusal, it first backs off, because the store
+    /// may refuse the next token too.
+    fn on_notice(&mut self, token: FencingToken) {
+        let Some(lease) = self.active.remove(&token) else { return };
+        let Some(refusal) = lease.check().err().and_then(LostReason::store_refusal) else { return };
+        let (runtime, backoff) = (self.runtime(), self.record_failure(&lease));
+        tracing::warn!("{} is lost, and restarts in {backoff:?}: {refusal}", lease.fenced_as());
+        self.active.insert(token, lease);
+        self.pauses.push(runtime.sleep(backoff).map(move |()| token).boxed());
+    }
+
+    /// Returns the backoff for a shard that has failed.
+    fn record_failure(&mut self, lease: &LeaseGuard) -> Duration {
+        let now = self.runtime().now();
         self.failures.retain(|_, failure| failure.counts_until > now);
         let last = self.failures.get(&lease.slot());
         let backoff = last.map_or(BACKOFF_MIN, |last| (last.backoff * 2).min(BACKOFF_MAX));
@@ -135,6 +149,13 @@ impl<'a> Balancer<'a> {
         if self.active.values().all(|shard| self.failures.contains_key(&shard.slot())) {
             self.failing_until.send_replace(counts_until);
         }
+        backoff
+    }
+
+    /// Abandons a shard only after a backoff, because the next claim would get it again
+    /// immediately.
+    fn back_off(&mut self, lease: Arc<LeaseGuard>) {
+        let (runtime, backoff) = (self.runtime(), self.record_failure(&lease));
         tracing::warn!(
             "the work on {} failed, or returned without a stop notice; restarting it in \
              {backoff:?}",
@@ -212,6 +233,15 @@ mod tests {
             assert_eq!(failing.has_changed().unwrap(), is_failing, "{seconds} s, shard {shard}");
         }
         balancer.stop_excess_shards(1);
-        assert_eq!(leases.map(|lease| lease.should_stop()), [false, true]);
+        assert_eq!(leases.each_ref().map(|lease| lease.should_stop()), [false, true]);
+
+        // A shard whose token is refused keeps its place in the share until its backoff ends.
+        let refusal = leasehold_types::StoreRefusal::BelowFloor { token: 1, floor: 9 };
+        leases[0].loss_reporter().report(&refusal.into());
+        let began = tokio::time::Instant::now();
+        balancer.on_notice(leases[0].token());
+        assert_eq!(balancer.active.len(), 1);
+        assert_eq!(balancer.pauses.next().await, Some(leases[0].token()));
+        assert!(began.elapsed() >= BACKOFF_MIN, "in virtual time");
     }
 }

@@ -19,6 +19,9 @@ pub enum Event {
     /// The process does not run, and its timers stand still.
     Suspend(Span),
     ForceRelease,
+    Revoke,
+    /// A store refuses the holder's token, as after its restore.
+    StoreRefuses,
     /// The client gets a new certificate, so the cluster refuses to release the lease by its token.
     NewPrincipal,
 }
@@ -113,7 +116,7 @@ impl Dice {
 
     /// One step, or a few steps that chance would seldom put together.
     fn episode(&mut self) -> Vec<Step> {
-        match self.0.u8(..15) {
+        match self.0.u8(..17) {
             0 => vec![self.acquire()],
             1 => vec![Step(self.fault(), 0), self.acquire()],
             2 => vec![self.end(), self.acquire()],
@@ -140,6 +143,17 @@ impl Dice {
             11 => {
                 let outage = Event::Fault(Fault::LostResponses, self.span());
                 let steps = [Step(outage, 0), self.end(), self.disturbance(), self.disturbance()];
+                self.with_new_lease(&steps)
+            }
+            // The lease is revoked before the client has read the grant.
+            12 => {
+                let outage = Event::Fault(Fault::LostResponses, Span::For(20));
+                let free = Step(Event::End(Target::Holder, End::Drop), 30);
+                vec![free, Step(outage, 0), Step(self.acquire().0, 30), self.step(Event::Revoke)]
+            }
+            13 => {
+                let event = self.pick(&[Event::Revoke, Event::StoreRefuses]);
+                let steps = [self.step(event), self.disturbance(), self.end()];
                 self.with_new_lease(&steps)
             }
             _ => vec![self.disturbance()],
@@ -176,7 +190,7 @@ impl Dice {
     }
 
     fn disturbance(&mut self) -> Step {
-        let event = match self.0.u8(..20) {
+        let event = match self.0.u8(..23) {
             0..3 => Event::Pause(self.span()),
             3..6 => Event::Suspend(self.span()),
             6..8 => Event::Disconnect,
@@ -184,6 +198,8 @@ impl Dice {
             10..12 => Event::GiveNotice,
             12 => Event::NewPrincipal,
             13 => Event::Close,
+            14 | 15 => Event::Revoke,
+            16 => Event::StoreRefuses,
             _ => self.fault(),
         };
         self.step(event)

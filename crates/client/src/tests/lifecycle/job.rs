@@ -24,6 +24,8 @@ pub struct Job {
     pub request: Option<RequestId>,
     pub lease: Option<Lease>,
     is_refused: bool,
+    /// A request id that was reported as revoked before the job had its lease.
+    revoked: Option<RequestId>,
     /// When the job stopped needing its claim. It then calls `flush`, unless it calls `close`.
     over_at: Option<u64>,
     flush_call: Call<Result<(), Error>>,
@@ -61,6 +63,7 @@ impl Job {
             request: None,
             lease: None,
             is_refused: false,
+            revoked: None,
             over_at: None,
             flush_call: None,
         }
@@ -88,6 +91,7 @@ impl Job {
         if let Some(lease) = &mut self.lease {
             facts.states.reach_if(lease.lost.is_none(), "close with a lease");
             lease.expect_loss(LostReason::Released);
+            lease.is_closed = true;
         }
     }
 
@@ -132,6 +136,20 @@ impl Job {
         }
     }
 
+    /// Call this after the client has read a response that reports a revocation.
+    pub fn on_revocation(&mut self, must_accept: bool, facts: &Facts<'_>) {
+        match &mut self.lease {
+            Some(lease) => lease.on_revocation(must_accept, facts),
+            None if must_accept && self.options.habit != Habit::NeverAwaits => {
+                facts
+                    .states
+                    .reach_if(self.acquire_call.is_some(), "revocation before the grant is known");
+                self.revoked = self.request;
+            }
+            None => {}
+        }
+    }
+
     /// Call this after the client has read a response. `valid_until` is the send time plus
     /// `valid_for`.
     pub fn on_response(
@@ -164,7 +182,14 @@ impl Job {
     pub fn poll(&mut self, context: &mut Context<'_>, facts: &Facts<'_>) {
         if self.options.habit != Habit::NeverAwaits {
             match poll(&mut self.acquire_call, context) {
-                Some(Ok(guard)) => self.lease = Some(Lease::new(guard, self.options, facts)),
+                Some(Ok(guard)) => {
+                    assert_ne!(
+                        Some(guard.request_id()),
+                        self.revoked,
+                        "a revoked lease is granted"
+                    );
+                    self.lease = Some(Lease::new(guard, self.options, facts));
+                }
                 Some(Err(error)) => self.on_failure(&error, facts),
                 None => {}
             }
@@ -172,8 +197,7 @@ impl Job {
         if let Some(lease) = &mut self.lease {
             lease.poll(context, facts);
         }
-        let is_over =
-            self.lease.as_ref().map_or(self.acquire_call.is_none(), |it| !it.published().may_act());
+        let is_over = self.lease.as_ref().map_or(self.acquire_call.is_none(), |it| it.is_over());
         if is_over && self.over_at.is_none() {
             let client = self.client.clone();
             self.flush_call = Some(async move { client.flush().await }.boxed());

@@ -13,7 +13,9 @@ use super::events::{End, Habit, Options};
 use super::network::lease_time;
 use super::{Facts, REQUEST_TIMEOUT};
 use crate::tests::support::ms;
-use crate::{Error, LeaseGuard, LeaseState, LostReason};
+use crate::{Error, LeaseGuard, LeaseState, LostReason, Moment};
+
+const REFUSED: LostReason = LostReason::BelowFloor { token: 1, floor: 9 };
 
 /// A call of the application. `None` if it is not running.
 pub type Call<T> = Option<BoxFuture<'static, T>>;
@@ -41,9 +43,13 @@ pub struct Lease {
     notice_at: Option<u64>,
     /// The reason that the guard must report.
     pub lost: Option<LostReason>,
-    /// How and when the application ended the lease while it was valid.
+    /// How and when the application ended the lease, while it was valid or after a store's refusal.
     pub end: Option<(End, u64)>,
     releases_sent: u32,
+    is_revoked: bool,
+    /// The end of the validity, as it was when the store refused the token.
+    refused_until: Option<Moment>,
+    pub is_closed: bool,
 }
 
 impl Lease {
@@ -73,6 +79,9 @@ impl Lease {
             lost: None,
             end: None,
             releases_sent: 0,
+            is_revoked: false,
+            refused_until: None,
+            is_closed: false,
             guard: Some(guard),
         }
     }
@@ -100,11 +109,35 @@ impl Lease {
         }
     }
 
+    pub fn refuse_token(&mut self) {
+        if let Some(guard) = &self.guard {
+            guard.loss_reporter().report(&REFUSED.store_refusal().expect("a refusal").into());
+            self.refused_until = self.refused_until.or(self.lost.is_none().then(|| guard.bound()));
+            self.expect_loss(REFUSED);
+        }
+    }
+
+    pub fn on_revocation(&mut self, must_accept: bool, facts: &Facts<'_>) {
+        let Some(guard) = self.guard.as_ref().filter(|_| self.lost.is_none()) else { return };
+        assert!(guard.is_revoked() || !must_accept, "a revocation is ignored");
+        if guard.is_revoked() {
+            facts.states.reach("revocation of a held lease");
+            self.is_revoked = true;
+            self.notice_at.get_or_insert(facts.now);
+        }
+    }
+
+    /// Whether the client must end the claim. After a store's refusal, it waits for the application.
+    pub fn is_over(&self) -> bool {
+        !self.published().may_act() && (self.lost != Some(REFUSED) || self.end.is_some())
+    }
+
     pub fn end(&mut self, end: End, facts: &Facts<'_>) {
         let Some(guard) = self.guard.take() else { return };
-        let earlier_loss = self.lost;
+        let earlier_loss = self.lost.filter(|reason| *reason != REFUSED || self.end.is_some());
         if earlier_loss.is_none() {
-            (self.end, self.lost) = (Some((end, facts.now)), Some(LostReason::Released));
+            self.end = Some((end, facts.now));
+            self.expect_loss(LostReason::Released);
         }
         let call = match end {
             End::Release => guard.end(true).boxed(),
@@ -140,7 +173,7 @@ impl Lease {
     pub fn on_time(&mut self, facts: &Facts<'_>) {
         let Options { ttl, notice, habit, .. } = self.options;
         // If both the validity and `max_hold` run out unnoticed, the guard reports `MaxHold`.
-        if self.lost == Some(LostReason::ValidityExpired)
+        if matches!(self.lost, Some(LostReason::ValidityExpired | LostReason::Revoked))
             && self.published().may_act()
             && facts.now >= self.hold_ends()
         {
@@ -157,6 +190,9 @@ impl Lease {
                     .states
                     .reach_if(had_notice && facts.is_calm_for(ttl), "max_hold after a stop notice");
                 self.expect_loss(LostReason::MaxHold);
+            } else if left.is_zero() && self.is_revoked {
+                facts.states.reach("expiry of a revoked lease");
+                self.expect_loss(LostReason::Revoked);
             } else if left.is_zero() {
                 assert!(
                     facts.had_network_fault || !facts.is_calm_for(80),
@@ -179,6 +215,7 @@ impl Lease {
             return;
         }
         assert_eq!(self.lost, None, "a lost lease is renewed");
+        assert!(!self.is_revoked, "a revoked lease is renewed");
         assert!(facts.now < self.hold_ends(), "a lease is renewed after max_hold");
         facts.states.reach_if(self.must_stop(), "renewal after a stop notice");
     }
@@ -186,7 +223,15 @@ impl Lease {
     pub fn on_release_sent(&mut self, work_stopped: bool, facts: &Facts<'_>) {
         self.releases_sent += 1;
         assert!(!self.published().may_act(), "a lease is released while the guard is valid");
+        if self.is_closed && self.lost == Some(REFUSED)
+            || self.refused_until.is_some_and(|until| until.has_come(&facts.reading))
+        {
+            // The client may have given up the claim before the application ended the lease.
+            facts.states.reach_if(self.end.is_none(), "expiry of a refused lease");
+            return assert!(!work_stopped || self.end.is_some(), "work_stopped after an expiry");
+        }
         let frees_the_resource = match self.end {
+            None if self.lost == Some(REFUSED) => panic!("a refused lease is freed early"),
             Some((End::Leave, _)) => panic!("a lease is released after `leave`"),
             Some((End::Discard, _)) => true,
             Some((End::Release, _)) => {
@@ -248,7 +293,7 @@ impl Lease {
         if matches!(state, LeaseState::Held { .. }) && !facts.timers_are_late {
             assert!(left >= ttl / 3, "a renewal is overdue, but the state is {state:?}");
         }
-        if facts.is_calm_for(ttl * 2 / 3) && facts.now < self.hold_ends() {
+        if facts.is_calm_for(ttl * 2 / 3) && facts.now < self.hold_ends() && !self.is_revoked {
             assert!(left >= ttl / 2 && !is_uncertain, "not renewed: {state:?}, {left} ms left");
         }
     }
@@ -256,6 +301,10 @@ impl Lease {
     fn check_release(&self, result: &Result<(), Error>, facts: &Facts<'_>) {
         use EndReason::{Cancelled, Expired, Forced, Released};
         let is_retried = self.releases_sent > 1;
+        if self.lost == Some(REFUSED) {
+            facts.states.reach("release of a refused lease");
+            return assert_eq!(*result, Err(Error::Lost(REFUSED)));
+        }
         facts.states.reach(match (result, facts.cluster.end_reason(self.request)) {
             (Ok(()), Some(Released | Cancelled)) if !is_retried => "release",
             // A real cluster also says "expired" if it has forgotten a released lease.

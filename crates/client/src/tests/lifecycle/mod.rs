@@ -5,6 +5,8 @@
 //! - A guard is valid only while the cluster reserves the resource (C1), unless an operator forces
 //!   a release. Without faults, the lease is renewed until its `max_hold`, and no longer.
 //! - The stop notice and the loss come exactly when they are due, and both are final.
+//! - A revoked lease gets its stop notice, is not renewed, and never reaches a waiting application.
+//! - After a store's refusal, a lease is lost and is not renewed, but is not freed early either.
 //! - A release skips the lock-delay and `hold_at_least` only if the application has asked for that.
 //! - The results of `acquire`, `release`, `flush` and `close` are timely and true.
 //!
@@ -61,6 +63,11 @@ const REQUIRED_STATES: &[&str] = &[
     "expiry during a suspension",
     "renewal confirmed after the loss",
     "renewal discovers a forced release",
+    "revocation of a held lease",
+    "revocation before the grant is known",
+    "expiry of a revoked lease",
+    "release of a refused lease",
+    "expiry of a refused lease",
     "retried release",
     "second release",
     "release of a lost lease",
@@ -75,7 +82,7 @@ const REQUIRED_STATES: &[&str] = &[
 
 #[test]
 fn a_lease_keeps_its_promises_in_any_order_of_events() {
-    leasehold_sequences::check(550, events::sequences(), REQUIRED_STATES, |steps, states| {
+    leasehold_sequences::check(650, events::sequences(), REQUIRED_STATES, |steps, states| {
         let (mut world, client) = World::new(states);
         for Step(event, time) in steps {
             world.apply(event, &client);
@@ -199,6 +206,15 @@ impl<'a> World<'a> {
             Event::ForceRelease => {
                 self.network.cluster.force_release();
                 self.disturb(0);
+            }
+            Event::Revoke => {
+                self.network.revoke(self.now);
+                self.disturb(0);
+            }
+            Event::StoreRefuses => {
+                if let Some(Job { lease: Some(lease), .. }) = holder(jobs, &facts) {
+                    lease.refuse_token();
+                }
             }
             Event::NewPrincipal => self.network.foreign_token = self.network.cluster.holder(),
         }
@@ -324,6 +340,9 @@ fn on_response(response: &Response, jobs: &mut [Job], facts: &Facts<'_>) {
     let mut report = |id, result: Result<&ClaimAnswer, _>| {
         if let Some(job) = owner(jobs, id) {
             let valid_until = result.map(|claim| request.sent_at + claim.valid_for_ms);
+            if result.is_ok_and(|claim| claim.is_revoked) {
+                job.on_revocation(*is_on_newest_stream, facts);
+            }
             job.on_response(valid_until, *is_on_newest_stream, facts);
         }
     };

@@ -134,12 +134,10 @@ impl Network {
         Reply::Failed { problem, retry_after: None }
     }
 
-    /// Pushes a new grant. During a fault, the push is lost.
+    /// Pushes a new grant.
     fn push_grant(&mut self, now: u64) {
         let grants = &self.cluster.granted;
         if std::mem::replace(&mut self.pushed_grants, grants.len()) < grants.len()
-            && self.fault_at(now).is_none()
-            && let Some(Some(session)) = self.sessions.last()
             && let Some(lease) = self.cluster.answer(grants[grants.len() - 1])
         {
             let event = pb::Event {
@@ -151,6 +149,22 @@ impl Network {
                 proof: lease.proof.map(proof_to_wire),
                 ..pb::Event::default()
             };
+            self.push(event, now);
+        }
+    }
+
+    /// Revokes the current lease, and pushes the event.
+    pub fn revoke(&mut self, now: u64) {
+        if let Some(request) = self.cluster.revoke() {
+            let (kind, request_id) = (pb::EventKind::Revoked.into(), id_to_wire(request));
+            self.push_grant(now);
+            self.push(pb::Event { kind, request_id, ..pb::Event::default() }, now);
+        }
+    }
+
+    /// During a fault, a push is lost.
+    fn push(&self, event: pb::Event, now: u64) {
+        if let (None, Some(Some(session))) = (self.fault_at(now), self.sessions.last()) {
             let message = Some(pb::session_response::Message::Pushed(Box::new(event)));
             session.responses.try_send(Ok(pb::SessionResponse { attempt: 0, message })).unwrap();
         }

@@ -15,6 +15,7 @@ struct LiveClaim {
     token: Option<FencingToken>,
     deadline: u64,
     wait_until: u64,
+    is_revoked: bool,
 }
 
 /// The state of the cluster. The claims are in order of arrival, and only the holder's claim has a
@@ -70,6 +71,13 @@ impl Model {
         }
     }
 
+    /// Revokes the current lease, and returns its request id.
+    pub fn revoke(&mut self) -> Option<RequestId> {
+        let lease = self.claims.iter_mut().find(|claim| claim.token.is_some())?;
+        lease.is_revoked = true;
+        Some(lease.ask.request)
+    }
+
     pub fn apply(&mut self, command: &Command) -> Reply {
         match command {
             Command::Acquire(ask) => match self.acquire(ask) {
@@ -110,6 +118,7 @@ impl Model {
                 token: None,
                 deadline: self.now + ask.ttl.as_ms(),
                 wait_until: self.now + ask.wait.as_ms(),
+                is_revoked: false,
             });
             self.grant_to_waiters();
         }
@@ -119,6 +128,7 @@ impl Model {
     fn renew(&mut self, id: RequestId) -> Result<ClaimAnswer, Refusal> {
         let now = self.now;
         match self.claims.iter_mut().find(|claim| claim.ask.request == id) {
+            Some(claim) if claim.is_revoked => {}
             Some(claim) => claim.deadline = claim.deadline.max(now + claim.ask.ttl.as_ms()),
             None => {
                 let why = self.ended.get(&id).copied().unwrap_or(EndReason::Expired);
@@ -170,6 +180,7 @@ impl Model {
                 _ => None,
             },
             is_foreign: false,
+            is_revoked: claim.is_revoked,
         })
     }
 }

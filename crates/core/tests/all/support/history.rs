@@ -28,6 +28,8 @@ pub(crate) struct History {
     was_full: Option<LeaseTime>,
     /// For each live claim, the latest deadline that a response has promised.
     promised: BTreeMap<RequestId, LeaseTime>,
+    /// The revoked tokens, each with the time of its revocation.
+    revoked: BTreeMap<FencingToken, LeaseTime>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -115,6 +117,7 @@ impl History {
                 let first = if queue.is_empty() { event.request } else { queue.remove(0) };
                 assert_eq!(event.request, first, "I7: grants come in order of arrival");
                 assert!(*deadline > event.at, "no overdue claim is granted");
+                assert!(!self.revoked.contains_key(token), "I9: a reader inherits a revoked token");
                 let (request, kind, slot) = (event.request, event.lease_kind, event.slot);
                 let lease = Lease { request, kind, slot, token: *token };
                 let held = self.leases.entry(event.resource.clone()).or_default();
@@ -138,6 +141,7 @@ impl History {
                 self.check_granted_once(event);
             }
             EventKind::NoteSet { .. } => {}
+            EventKind::Revoked { token } => _ = self.revoked.insert(*token, event.at),
             EventKind::Ended { token, why } => {
                 match token {
                     Some(_) => {
@@ -147,6 +151,13 @@ impl History {
                         self.left.insert(event.resource.clone());
                     }
                     None => queue.retain(|request| *request != event.request),
+                }
+                if let Some(revoked_at) = token.and_then(|token| self.revoked.get(&token)) {
+                    let unrenewed_ms = u64::from(event.details.unrenewed_ms);
+                    assert!(
+                        unrenewed_ms >= event.at.since_ms(*revoked_at),
+                        "I9: a revoked lease is renewed"
+                    );
                 }
                 let promised = self.promised.remove(&event.request).unwrap_or_default();
                 // A waiting claim can expire early, after a disconnect.

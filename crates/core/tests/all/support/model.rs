@@ -60,6 +60,7 @@ pub(crate) struct ModelClaim {
     /// The lease has ended, and this is when its lock-delay ends.
     grace_period_end: Option<u64>,
     closed_by: Option<FencingToken>,
+    is_revoked: bool,
 }
 
 impl ModelClaim {
@@ -99,7 +100,7 @@ impl Model {
         let beyond = |counter: u64, more: u128| u128::from(counter) + more > u128::from(u64::MAX);
         if beyond(at.0, u128::from(2 * LeaseTtl::MAX.as_ms()))
             || beyond(self.next_token, most)
-            || beyond(self.revision, 2 * most + batch.len() as u128)
+            || beyond(self.revision, 3 * most + batch.len() as u128)
         {
             let refused = self.outcome(Answer::Refused(Refusal::Exhausted));
             return ApplyResult { outcomes: vec![refused; batch.len()], ..ApplyResult::default() };
@@ -172,6 +173,9 @@ impl Model {
 
     fn renew_claim(&mut self, index: usize) -> ClaimAnswer {
         let claim = &mut self.claims[index];
+        if claim.is_revoked {
+            return self.answer(index);
+        }
         if claim.lease.is_some() {
             match (claim.renewed + claim.ttl).saturating_sub(self.now) < claim.ttl / 3 {
                 true => self.renewals.late.push((claim.request, self.now - claim.renewed)),
@@ -222,7 +226,9 @@ impl Model {
             Command::Cancel { request, .. }
             | Command::Withdraw { request, .. }
             | Command::SetNote { request, .. } => self.live(request),
-            Command::Release { token, .. } | Command::ReleaseRest { token, .. } => {
+            Command::Release { token, .. }
+            | Command::ReleaseRest { token, .. }
+            | Command::Revoke { token, .. } => {
                 self.claims.iter().position(|claim| token_of(claim) == Some(*token))
             }
             Command::Renew(_) | Command::Configure(_) | Command::Pulse => None,
@@ -254,6 +260,7 @@ impl Model {
                 unrenewed_ms: u32::try_from(self.now - claim.renewed).unwrap_or(u32::MAX),
                 ttl_ms: claim.ttl as u32,
                 lock_delay_ms: if work_stopped { 0 } else { lock_delay as u32 },
+                was_revoked: claim.is_revoked,
             };
         }
         if claim.lease.is_some() && lock_delay > 0 && !work_stopped {
@@ -335,9 +342,9 @@ impl Model {
     fn fits(&self, resource: &ResourceName, kind: LeaseKind) -> bool {
         match kind {
             LeaseKind::Exclusive => self.occupants(resource).count() == 0,
-            LeaseKind::Shared => {
-                self.occupants(resource).all(|claim| claim.terms.kind == LeaseKind::Shared)
-            }
+            LeaseKind::Shared => self.occupants(resource).all(|claim| {
+                claim.terms.kind == LeaseKind::Shared && !(claim.is_revoked && claim.is_live())
+            }),
             LeaseKind::Slot { of } => self.occupants(resource).count() < of.get() as usize,
         }
     }
@@ -418,6 +425,7 @@ impl Model {
                 };
                 Answer::Cancelled { ended: Some(None) }
             }
+            Command::Revoke { resource, token } => self.revoke(resource, *token, events),
             Command::ReleaseRest { .. } => unreachable!("the groups of the model are small"),
             Command::SetNote { request, note, sequence, .. } => match self.live(request) {
                 Some(index) => {
@@ -562,6 +570,7 @@ impl Model {
             note_sequences: Vec::new(),
             grace_period_end: None,
             closed_by: None,
+            is_revoked: false,
         });
         let index = self.claims.len() - 1;
         match must_wait {
@@ -607,6 +616,32 @@ impl Model {
             self.end(index, why, work_stopped, events);
         }
         Answer::Released { was_held: true }
+    }
+
+    fn revoke(
+        &mut self,
+        resource: &ResourceName,
+        token: FencingToken,
+        events: &mut Vec<Event>,
+    ) -> Answer {
+        let all = 0..self.claims.len();
+        let leases = Vec::from_iter(all.filter(|at| token_of(&self.claims[*at]) == Some(token)));
+        let Some(&oldest) = leases.first() else {
+            return Answer::Refused(match token.get() < self.next_token {
+                true => Refusal::NotHolder { token },
+                false => Refusal::TokenNotFound { token },
+            });
+        };
+        if self.claims[oldest].resource != *resource {
+            let (asked, actual) = (resource.clone(), Some(self.claims[oldest].resource.clone()));
+            return Answer::Refused(Refusal::WrongResource { token, asked, actual });
+        }
+        for index in leases {
+            if !std::mem::replace(&mut self.claims[index].is_revoked, true) {
+                self.event(&self.claims[index].clone(), EventKind::Revoked { token }, events);
+            }
+        }
+        Answer::Claim(self.answer(oldest))
     }
 
     fn cancel(
@@ -657,9 +692,10 @@ impl Model {
                 (Some(token), _) => Standing::Held { token },
                 (None, place) => Standing::Waiting { place: place.expect("it waits") as u64 + 1 },
             },
-            valid_for_ms: claim.deadline - self.now,
+            valid_for_ms: claim.deadline.saturating_sub(self.now),
             proof: None,
             is_foreign: false,
+            is_revoked: claim.is_revoked,
         }
     }
 

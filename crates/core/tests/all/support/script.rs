@@ -118,6 +118,10 @@ pub(crate) fn force(resource: &str, number: u64) -> Command {
     }
 }
 
+pub(crate) fn revoke(resource: &str, number: u64) -> Command {
+    Command::Revoke { resource: resource_name(resource), token: token(number) }
+}
+
 /// Sets the `work_stopped` flag of a command.
 pub(crate) fn stopped(command: Command) -> Command {
     match command {
@@ -284,6 +288,7 @@ fn event(event: &Event) -> String {
         EventKind::Granted { token, deadline, .. } => format!("#{token} until {}", deadline.0),
         EventKind::Queued { place, .. } => format!("queued at {place}"),
         EventKind::NoteSet { .. } => format!("says {:?}", event.note.as_str()),
+        EventKind::Revoked { .. } => "revoked".to_owned(),
         EventKind::Ended { why, .. } => format!("{why}"),
     };
     format!("-> {} {what}", event.holder)

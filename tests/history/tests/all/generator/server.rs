@@ -194,7 +194,9 @@ impl Simulation {
                     refused(&Refusal::WaitOver, None)
                 }
                 EventKind::Ended { why, .. } => refused(&Refusal::Ended { why }, None),
-                EventKind::NoteSet { .. } => unreachable!("these clients write no notes"),
+                EventKind::NoteSet { .. } | EventKind::Revoked { .. } => {
+                    unreachable!("these clients write no notes, and revoke nothing")
+                }
                 EventKind::Queued { .. } => unreachable!("handled above"),
             };
             self.reply(call, answer);
@@ -262,6 +264,7 @@ fn event_line(event: &Event) -> Record {
     let (kind, token) = match event.kind {
         EventKind::Granted { token, .. } => (record::EventKind::Granted, Some(token)),
         EventKind::NoteSet { .. } => (record::EventKind::NoteSet, None),
+        EventKind::Revoked { .. } => (record::EventKind::Revoked, None),
         EventKind::Queued { .. } => (record::EventKind::Queued, None),
         EventKind::Ended { token, why } => match why {
             EndReason::Released | EndReason::Forced | EndReason::Cancelled => {

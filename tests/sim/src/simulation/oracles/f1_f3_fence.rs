@@ -68,9 +68,13 @@ impl Oracle for StaleTokenOracle {
     }
 }
 
-/// The tokens of the held leases.
 #[derive(Default)]
-pub(super) struct HeldTokenOracle(BTreeMap<RequestId, u64>);
+pub(super) struct HeldTokenOracle {
+    /// The tokens of the held leases.
+    held: BTreeMap<RequestId, u64>,
+    /// A restore shuts out the leases below this token on purpose.
+    floor: u64,
+}
 
 impl Oracle for HeldTokenOracle {
     fn name(&self) -> &'static str {
@@ -78,9 +82,11 @@ impl Oracle for HeldTokenOracle {
     }
 
     fn observe(&mut self, _: Duration, sim_event: &SimEvent) -> Result<(), String> {
-        match Call::of(sim_event)
-            .filter(|it| it.is_too_old && self.0.values().any(|held| *held == it.token))
-        {
+        if let SimEvent::RaisingFloor { floor } = sim_event {
+            self.floor = self.floor.max(*floor);
+        }
+        let is_held = |token| token >= self.floor && self.held.values().any(|held| *held == token);
+        match Call::of(sim_event).filter(|it| it.is_too_old && is_held(it.token)) {
             Some(Call { resource, token, .. }) => Err(format!("{resource} refused {token}")),
             None => Ok(()),
         }
@@ -89,9 +95,13 @@ impl Oracle for HeldTokenOracle {
     fn committed(&mut self, _: Duration, batch: &AppliedBatch) -> Result<(), String> {
         for event in &batch.events {
             match event.kind {
-                EventKind::Granted { token, .. } => _ = self.0.insert(event.request, token.get()),
-                EventKind::Ended { .. } => _ = self.0.remove(&event.request),
-                EventKind::Queued { .. } | EventKind::NoteSet { .. } => {}
+                EventKind::Granted { token, .. } => {
+                    _ = self.held.insert(event.request, token.get())
+                }
+                EventKind::Ended { .. } => _ = self.held.remove(&event.request),
+                EventKind::Queued { .. }
+                | EventKind::NoteSet { .. }
+                | EventKind::Revoked { .. } => {}
             }
         }
         Ok(())

@@ -45,7 +45,9 @@ impl Oracle for SingleGrantOracle {
                         *ended = Some(event.at);
                     }
                 }
-                EventKind::Queued { .. } | EventKind::NoteSet { .. } => {}
+                EventKind::Queued { .. }
+                | EventKind::NoteSet { .. }
+                | EventKind::Revoked { .. } => {}
             }
         }
         Ok(())

@@ -40,7 +40,8 @@ impl Oracle for MutualExclusionOracle {
                 }
                 EventKind::Ended { token: None, .. }
                 | EventKind::Queued { .. }
-                | EventKind::NoteSet { .. } => {}
+                | EventKind::NoteSet { .. }
+                | EventKind::Revoked { .. } => {}
             }
         }
         Ok(())

@@ -39,7 +39,7 @@ impl Oracle for FifoOracle {
                         ));
                     }
                 }
-                EventKind::NoteSet { .. } => {}
+                EventKind::NoteSet { .. } | EventKind::Revoked { .. } => {}
                 EventKind::Ended { .. } => queue.retain(|waiting| *waiting != event.request),
             }
         }

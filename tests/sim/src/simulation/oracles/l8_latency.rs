@@ -136,7 +136,10 @@ impl Oracle for LatencyOracle {
                     self.grants.insert(token, (at, event.resource.clone()));
                 }
                 EventKind::Ended { token: Some(token), .. } => _ = self.grants.remove(&token),
-                EventKind::Ended { .. } | EventKind::Queued { .. } | EventKind::NoteSet { .. } => {}
+                EventKind::Ended { .. }
+                | EventKind::Queued { .. }
+                | EventKind::NoteSet { .. }
+                | EventKind::Revoked { .. } => {}
             }
         }
         Ok(())

@@ -12,6 +12,7 @@ mod i4_granted_once;
 mod i5_replicas_agree;
 mod i6_exclusion;
 mod i7_fifo;
+mod i9_revocation;
 mod l8_latency;
 mod s11_majority;
 mod s11_replication;
@@ -69,6 +70,7 @@ impl Oracles {
             Box::new(i4_granted_once::SingleGrantOracle::new(memory_ms)),
             Box::new(i6_exclusion::MutualExclusionOracle::default()),
             Box::new(i7_fifo::FifoOracle::default()),
+            Box::new(i9_revocation::RevocationOracle::default()),
             Box::new(f1_f3_fence::StaleTokenOracle::default()),
             Box::new(f1_f3_fence::HeldTokenOracle::default()),
         ];

@@ -103,7 +103,8 @@ impl Method {
             ("StoreService", "WriteStream") => Self::WriteStream,
             ("StoreService", "Get") => Self::StoreGet,
             ("StoreService", "List") => Self::StoreList,
-            ("AdminService", "ForceRelease") => Self::ForceRelease,
+            // The two requests have the same wire format.
+            ("AdminService", "ForceRelease" | "Revoke") => Self::ForceRelease,
             ("AdminService", "NodeInfo") => Self::NodeInfo,
             ("DiagnosticsService", "History") => Self::History,
             (_, "Status" | "Ping" | "Diagnose") => Self::Status,

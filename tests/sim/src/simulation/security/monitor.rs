@@ -172,7 +172,7 @@ impl Monitor {
         let holder = event.holder.as_str();
         match event.kind {
             EventKind::Queued { .. } => _ = self.waiting.insert(holder.to_owned()),
-            EventKind::NoteSet { .. } => {}
+            EventKind::NoteSet { .. } | EventKind::Revoked { .. } => {}
             EventKind::Granted { .. } | EventKind::Ended { .. } => _ = self.waiting.remove(holder),
         }
         self.note_trace(holder, false);

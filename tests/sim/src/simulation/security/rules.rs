@@ -87,8 +87,9 @@ impl AccessModel {
             resources: vec![""],
             may: PERMISSIONS[..4].to_vec(),
         });
-        // This client prunes the store.
-        rules.push(Rule { principal: "dns:app-1", resources: vec![""], may: vec!["admin"] });
+        // This client prunes the store, and revokes leases.
+        let may = vec!["admin", "force"];
+        rules.push(Rule { principal: "dns:app-1", resources: vec![""], may });
         let is_withdrawn = random::stream(seed, &format!("bearer {version}")).u8(..5) == 0;
         Self { rules, bearer: if is_withdrawn { "another" } else { "eve" } }
     }
