@@ -27,6 +27,9 @@ const (
 	explainTimeout = time.Second
 )
 
+// errRevoked says that a grant was revoked before the application received it. No public function returns it.
+var errRevoked = &Error{Message: "an operator has revoked the grant"}
+
 // Options configure a lease. The zero value asks for an exclusive lease of 30 s, and does not wait.
 type Options struct {
 	// TTL is how long the lease lasts without a renewal: 1 ms to 24 h. The client renews it after a third of this time.
@@ -143,8 +146,11 @@ func (c *Client) Do(
 
 // endWork ends the lease of Do or RunShards. It returns an error only if the lease got a stop notice or was lost.
 func (l *Lease) endWork(hasSucceeded bool) error {
-	notice, ctx := l.readClock(), context.Background()
-	if left := l.Remaining(); left > 0 {
+	l.mu.Lock()
+	left := l.remainingClaim(clock.Now())
+	notice, ctx := l.notice, context.Background()
+	l.mu.Unlock()
+	if left > 0 {
 		// The cluster may be unreachable, and its response is of no use once the lease has expired.
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, left)
@@ -167,7 +173,7 @@ func (l *Lease) endWork(hasSucceeded bool) error {
 // Leases are not reentrant: a second Acquire waits for the first lease, even in the same process.
 //
 // The context limits only this call, and never ends the lease. After an error, the client withdraws its claim in the
-// background.
+// background. If an operator revokes the lease before this call returns, the client cancels it and acquires again.
 //
 // The error matches [ErrHeld] if the resource was not free within [Options.Wait]. It then names the holder, if the
 // client has the "inspect" permission. It matches [ErrUnavailable] if the cluster gave no definite response within the
@@ -200,7 +206,9 @@ func (c *Client) acquire(ctx context.Context, resource string, options Options, 
 		}
 		failure, overdue := detailsOf(err), time.Since(began)-wait
 		why := failure.Metadata["why"] // set if the reason is ENDED
-		hasExpired, isWaitOver := why == "expired", why == "wait over" || failure.Reason == "WAIT_OVER"
+		// A revoked grant counts as expired, because both need a new claim.
+		hasExpired := why == "expired" || failure == errRevoked
+		isWaitOver := why == "wait over" || failure.Reason == "WAIT_OVER"
 		ttlMax, _ := time.ParseDuration(failure.Metadata["ttl_max_ms"] + "ms") // 0 for other errors
 		switch {
 		case left > waitMax && (isWaitOver || failure.Is(ErrUnavailable)):
@@ -211,7 +219,7 @@ func (c *Client) acquire(ctx context.Context, resource string, options Options, 
 		case (why == "released" || why == "forced") && overdue < 0: // An operator has already ended the new lease.
 		case hasExpired && overdue < c.config.Timeout:
 		case hasExpired:
-			return nil, newError("OUTCOME_UNKNOWN", "the grant of %s expired before it arrived", resource)
+			return nil, newError("OUTCOME_UNKNOWN", "the grant of %s expired or was revoked before it arrived", resource)
 		case failure.Reason == "GRACE_PERIOD" && overdue < 0:
 			sleep(ctx, min(-overdue, time.Second))
 		case options.TTL == 0 && 0 < ttlMax && ttlMax < time.Duration(request.TTL):
@@ -289,7 +297,7 @@ func (c *Client) claim(
 				c.config.Logger.Warn("leasehold: the release or cancellation of a claim is not confirmed",
 					"resource", request.Resource, "error", err)
 			}
-		} else if failure.Reason != "" && !failure.isFault() {
+		} else if failure == errRevoked || failure.Reason != "" && !failure.isFault() {
 			// Wait for the Cancel, so that no attempt is granted after the refusal. A failed Cancel is retried in the
 			// background.
 			_ = cancellation.wait(ctx)
@@ -298,9 +306,13 @@ func (c *Client) claim(
 	return nil, err
 }
 
-// refresh renews a new lease that has less than half its ttl left, for example after queueing or a slow response.
+// refresh renews a new lease that has less than half its ttl left, for example after queueing or a slow response. It
+// returns errRevoked if the grant or a renewal is revoked.
 func (c *Client) refresh(ctx context.Context, lease *Lease, deadline time.Time) error {
-	for least := lease.ttl / 2; lease.validUntil.Remaining(clock.Now()) <= least; least = lease.noticePeriod {
+	for least := lease.ttl / 2; !lease.isRevoked; least = lease.noticePeriod {
+		if lease.validUntil.Remaining(clock.Now()) > least {
+			return nil
+		}
 		renewed, err := run[renewResponse](ctx, c.cluster, &call{
 			method: "Renew", deadline: deadline,
 			request: func() any { return renewRequest{[][]byte{lease.requestID}} },
@@ -317,7 +329,7 @@ func (c *Client) refresh(ctx context.Context, lease *Lease, deadline time.Time) 
 		}
 		lease.extend(renewed.sent, results[0].Claim.Lease, clock.Now())
 	}
-	return nil
+	return errRevoked
 }
 
 func newRequestID() []byte {

@@ -17,7 +17,8 @@
 // A lease is a lock with a time to live (ttl). The client renews it in the background, so the ttl limits only how long
 // others wait for a dead holder. If renewals fail, the holder first gets a stop notice: the lease's context ends, and
 // the work has [Options.Notice] to stop. Then the lease is permanently lost. [Lease.Check] and [Lease.Lost] report the
-// loss before the cluster can grant the resource to another client.
+// loss before the cluster can grant the resource to another client. If an operator revokes the lease, the holder gets
+// a stop notice, and keeps the lease for the rest of its validity. If a [Store] refuses the token, the lease is lost.
 //
 // [Client.Do] runs a function under a lease. [Client.Acquire] is for a lease that outlives a function. For an election,
 // acquire a lease with [Options.Note] and a wait of [Forever]. [Client.Observe] then reports the leader.
@@ -52,7 +53,8 @@
 // # Clocks
 //
 // On Linux, the validity of a lease follows the clocks MONOTONIC, MONOTONIC_RAW and BOOTTIME. So it stays correct after
-// the machine was suspended, and while a time service slows the clock. On other systems, the client measures elapsed
+// the machine was suspended, and while a time service slows the clock. On macOS and Windows, the client also reads a
+// clock that counts suspended time, and that setting the date does not change. On other systems, it measures elapsed
 // time with both Go's monotonic clock and the wall clock, and uses the larger value. There, setting the wall clock
 // forward can end a lease early, and setting it back can hide an equal amount of suspended time.
 package leasehold

@@ -13,13 +13,14 @@ var (
 	// IN_LOCK_DELAY.
 	ErrHeld = errors.New("leasehold: the resource is held")
 	// ErrNotice means a stop notice. It is the [context.Cause] if a lease's context was cancelled while the lease was
-	// still valid: see [Options.Notice], [Options.MaxHold] and [Client.RunShards]. The reason is NOTICE.
+	// still valid: see [Options.Notice], [Options.MaxHold] and [Client.RunShards]. "leasehold revoke" also causes it.
+	// The reason is NOTICE.
 	ErrNotice = errors.New("leasehold: the lease ends soon")
-	// ErrLost means that a lease is over: it has expired, or the cluster or this process has ended it. The reason is
-	// LEASE_LOST, or a reason listed for [ErrStaleToken].
+	// ErrLost means that a lease is over: it has expired, the cluster or this process has ended it, or a store has
+	// refused its token. The reason is LEASE_LOST, or a reason listed for [ErrStaleToken].
 	ErrLost = errors.New("leasehold: the lease is lost")
-	// ErrStaleToken means that the store has refused the token, because a newer lease has replaced it. Such an error
-	// also matches [ErrLost]. The reason is STALE_TOKEN or BELOW_FLOOR.
+	// ErrStaleToken means that the store has refused the token, because it has seen a newer one or was restored. The
+	// lease is then lost, so such an error also matches [ErrLost]. The reason is STALE_TOKEN or BELOW_FLOOR.
 	ErrStaleToken = errors.New("leasehold: the token is stale")
 	// ErrVersionMismatch means that the condition of [Mutation.Expecting] is false. The reason is VERSION_MISMATCH.
 	ErrVersionMismatch = errors.New("leasehold: the key version does not match")
@@ -105,7 +106,7 @@ func detailsOf(err error) *Error {
 // interrupted returns the error of a call whose context has ended. It includes the last fault, if there was one.
 func interrupted(ctx context.Context, fault *Error) error {
 	err, cause := ctx.Err(), context.Cause(ctx)
-	if reason := detailsOf(cause).Reason; reason == "NOTICE" || reason == "LEASE_LOST" {
+	if errors.Is(cause, ErrNotice) || errors.Is(cause, ErrLost) {
 		err = fmt.Errorf("%w: %w", err, cause)
 	}
 	switch {

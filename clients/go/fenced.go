@@ -64,6 +64,9 @@ type FencedStore struct {
 
 // Fenced returns the handle for the keys of a lease. It works after a stop notice, and fails with [ErrLost] once the
 // lease is over. The client numbers the writes of a lease and sends one at a time, so a retry is never applied twice.
+//
+// If the store refuses the token, the lease is lost, and the client stops renewing it. The resource stays reserved until
+// the application ends the lease or its validity runs out, because other goroutines may still work.
 func (s *Store) Fenced(lease *Lease) *FencedStore { return &FencedStore{s, lease, lease.Grant} }
 
 // FencedBy returns the handle for a token from another process. Its writes have no sequence numbers, because other
@@ -88,7 +91,9 @@ func (f *FencedStore) Get(ctx context.Context, key string) (Entry, error) {
 	if err := f.check(); err != nil {
 		return Entry{}, err
 	}
-	return f.store.get(ctx, f.request(), key)
+	entry, err := f.store.get(ctx, f.request(), key)
+	f.reportLoss(err)
+	return entry, err
 }
 
 // List is like [Store.List], with the protection of [FencedStore.Get].
@@ -96,7 +101,9 @@ func (f *FencedStore) List(ctx context.Context, prefix string) ([]Entry, error) 
 	if err := f.check(); err != nil {
 		return nil, err
 	}
-	return f.store.list(ctx, f.request(), prefix)
+	entries, err := f.store.list(ctx, f.request(), prefix)
+	f.reportLoss(err)
+	return entries, err
 }
 
 // Put is [FencedStore.Write] with one [Put].
@@ -179,6 +186,14 @@ func (f *FencedStore) check() error {
 	return f.lease.Check()
 }
 
+// reportLoss marks the lease as lost if err is the store's refusal of its token.
+func (f *FencedStore) reportLoss(err error) {
+	// An interrupted call is not an *Error. It can wrap the refusal of another lease, as the cause of its context.
+	if refusal, isOwn := err.(*Error); isOwn && refusal.Is(ErrStaleToken) && f.lease != nil {
+		f.lease.loseToken(refusal)
+	}
+}
+
 func (f *FencedStore) request() storeRequest {
 	grant := f.grant()
 	proof, _ := hex.DecodeString(grant.Proof) // A lease or FencedBy guarantees valid hex.
@@ -204,6 +219,7 @@ func (f *FencedStore) writeRequest(mutations ...Mutation) (storeRequest, error) 
 // send runs a write. It returns a refusal only if no attempt can have been applied.
 func (f *FencedStore) send(ctx context.Context, write *call, request storeRequest) (uint64, error) {
 	response, err := f.store.send(ctx, write, request)
+	f.reportLoss(err)
 	switch failure, isOwn := err.(*Error); {
 	case !isOwn || failure.Is(ErrClosed):
 	case failure.Reason == "VERSION_MISMATCH" || failure.Reason == "VALUE_TOO_LARGE":

@@ -63,14 +63,16 @@ type Lease struct {
 	mu         sync.Mutex
 	validUntil clock.Moment
 	overdueAt  clock.Moment // when the state becomes Uncertain
-	renewUntil clock.Moment // the end of Options.MaxHold
-	isInUse    bool         // whether the application has received the lease
+	renewUntil clock.Moment // the end of Options.MaxHold; zero after a revocation or a loss
+	isRevoked  bool
+	isFinished bool // whether the client has begun to cancel the claim
+	isInUse    bool // whether the application has received the lease
 	proof      []byte
 	schedule   schedule
 	cancels    []context.CancelCauseFunc // called on the stop notice
 	notice     *Error                    // nil before the notice
 	loss       *Error                    // nil while the lease is valid
-	release    *cancellation             // set if the application has ended the lease while it was valid
+	release    *cancellation             // set if the application has ended the claim
 }
 
 func newLease(c *Client, request acquireRequest, options Options, granted *attempt[acquireResponse]) *Lease {
@@ -191,6 +193,8 @@ func (l *Lease) SetNote(ctx context.Context, note string) error {
 // the background. If the lease was lost before this call, according to the local clock or the cluster's response, the
 // error matches [ErrLost], and the lock-delay applies. A stop notice alone does not cause this error.
 //
+// After a store has refused the token, Release frees the resource as usual, and its error matches [ErrStaleToken].
+//
 // Only the first call of Release or [Lease.Abandon] has an effect. Later calls wait for the same result.
 func (l *Lease) Release(ctx context.Context) error { return l.end(ctx, true) }
 
@@ -199,7 +203,7 @@ func (l *Lease) Abandon(ctx context.Context) error { return l.end(ctx, false) }
 
 func (l *Lease) end(ctx context.Context, workStopped bool) error {
 	l.mu.Lock()
-	if l.remaining(clock.Now()) > 0 {
+	if l.remainingClaim(clock.Now()) > 0 {
 		l.release = l.finish("this process has ended it", workStopped)
 	}
 	release, loss := l.release, l.loss
@@ -207,7 +211,10 @@ func (l *Lease) end(ctx context.Context, workStopped bool) error {
 	if release == nil {
 		return loss
 	}
-	if err := release.wait(ctx); err != nil || !release.hadEnded {
+	switch err := release.wait(ctx); {
+	case loss.Is(ErrStaleToken):
+		return loss
+	case err != nil || !release.hadEnded:
 		return err
 	}
 	return l.lostBecause("the cluster had ended it before the release")
@@ -238,13 +245,22 @@ func (l *Lease) discard(ctx context.Context) error {
 	return l.Release(ctx)
 }
 
-// lose marks the lease as lost, unless it has already ended.
+// lose marks the lease as lost and cancels its claim, unless that has already happened.
 func (l *Lease) lose(why string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.loss == nil {
+	if !l.isFinished {
 		l.finish(why, false)
 	}
+}
+
+// loseToken marks the lease as lost, because a store has refused its token. The claim stays until the application ends
+// it or its validity runs out, because other goroutines may still work.
+func (l *Lease) loseToken(refusal *Error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.remaining(clock.Now())
+	l.markLost(refusal)
 }
 
 // askToStop sends the stop notice. The renewals continue.
@@ -262,10 +278,18 @@ func (l *Lease) readClock() *Error {
 	return l.notice
 }
 
-// remaining returns the remaining validity. It triggers the stop notice or the expiry, if either is due. The caller
-// holds l.mu.
+// remaining is like remainingClaim, but returns 0 for every lost lease.
 func (l *Lease) remaining(now clock.Reading) time.Duration {
-	if l.loss != nil {
+	if left := l.remainingClaim(now); l.loss == nil {
+		return left
+	}
+	return 0
+}
+
+// remainingClaim returns how long the client keeps the claim without a further renewal. It triggers the stop notice or
+// the expiry, if either is due. The caller holds l.mu.
+func (l *Lease) remainingClaim(now clock.Reading) time.Duration {
+	if l.isFinished {
 		return 0
 	}
 	left := l.validUntil.Remaining(now)
@@ -278,6 +302,9 @@ func (l *Lease) remaining(now clock.Reading) time.Duration {
 }
 
 func (l *Lease) whyNotRenewed(now clock.Reading) string {
+	if l.isRevoked {
+		return "an operator has revoked it"
+	}
 	if l.renewUntil.Remaining(now) == 0 {
 		return fmt.Sprintf("its max_hold of %v has passed (Options.MaxHold)", l.options.MaxHold)
 	}
@@ -301,11 +328,19 @@ func (l *Lease) giveNotice(cause *Error) {
 	l.cancels = nil
 }
 
-// finish marks the lease as permanently lost, and only then tells the cluster. The caller holds l.mu.
+// markLost marks the lease as permanently lost, and stops its renewals. The first cause wins. The caller holds l.mu.
+func (l *Lease) markLost(cause *Error) {
+	if l.loss == nil {
+		l.loss, l.renewUntil = cause, clock.Moment{}
+		l.giveNotice(cause)
+		close(l.lost)
+	}
+}
+
+// finish marks the lease as lost, and only then tells the cluster. The caller holds l.mu.
 func (l *Lease) finish(why string, workStopped bool) *cancellation {
-	l.loss = l.lostBecause(why)
-	l.giveNotice(l.loss)
-	close(l.lost)
+	l.markLost(l.lostBecause(why))
+	l.isFinished = true
 	skipsLockDelay := !l.isInUse || workStopped && l.options.HoldAtLeast == 0
 	defer l.client.forget(l)
 	return l.client.cancel(l.requestID, l.ttl, skipsLockDelay)
@@ -317,6 +352,10 @@ func (l *Lease) finish(why string, workStopped bool) *cancellation {
 // The cluster applied the request after it was sent, so the lease lasts at least ValidFor from then. The clocks of the
 // leader and the client may each be wrong by 0.1 %, and the cluster's rounding can add 2 ms.
 func (l *Lease) extend(sent clock.Reading, answer wireLease, now clock.Reading) bool {
+	if answer.IsRevoked {
+		l.isRevoked, l.renewUntil = true, clock.Moment{}
+		l.giveNotice(l.noticeBecause(l.whyNotRenewed(now)))
+	}
 	validFor := time.Duration(answer.ValidFor)/1001*999 - 2*time.Millisecond
 	if sent.Add(validFor).Remaining(now) <= l.validUntil.Remaining(now) {
 		return false

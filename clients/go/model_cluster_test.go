@@ -2,10 +2,11 @@
 
 package leasehold_test
 
-// The fake cluster and network of the model-based test. Each holder has its own resource, so no claim waits.
+// The fake cluster, store and network of the model-based test. Each holder has its own resource.
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -49,6 +50,7 @@ type record struct {
 	expiresAt time.Duration
 	endReason string
 	wasForced bool
+	isRevoked bool
 }
 
 // A message is a request, and later its response.
@@ -56,9 +58,9 @@ type message struct {
 	ctx          context.Context
 	method, node string
 	body         struct {
-		Resource, RequestID, TTL, LockDelay, HoldAtLeast string
-		RequestIDs                                       []string
-		WorkStopped                                      bool
+		Resource, RequestID, TTL, LockDelay, HoldAtLeast, Token string
+		RequestIDs                                              []string
+		WorkStopped                                             bool
 	}
 	response chan *http.Response // nil resets the connection
 
@@ -74,6 +76,8 @@ type result struct {
 	validFor  time.Duration
 	proof     []byte
 	endReason string // empty if the claim was live
+	isRevoked bool
+	refusal   string // the reason, if the store has refused the request
 }
 
 type object = map[string]any
@@ -86,11 +90,12 @@ func (r *message) String() string {
 	return fmt.Sprintf("%s of %v for %v", r.method, r.sentAt, holders)
 }
 
+func (r *message) isForStore() bool {
+	return r.method == "Get" || r.method == "List" || r.method == "Write"
+}
+
 func (r result) String() string {
-	if r.endReason != "" {
-		return r.endReason
-	}
-	return fmt.Sprintf("token %d for %v", r.token, r.validFor)
+	return cmp.Or(r.endReason, r.refusal, fmt.Sprintf("token %d for %v, revoked: %v", r.token, r.validFor, r.isRevoked))
 }
 
 // RoundTrip runs on the client's goroutines.
@@ -120,14 +125,14 @@ func (m *model) RoundTrip(request *http.Request) (*http.Response, error) {
 func (m *model) send(r *message) {
 	r.network, r.sentAt, r.dueAt = m.network, m.now(), m.now()
 	ids := r.body.RequestIDs
-	if r.method != "Renew" {
+	if r.isForStore() {
+		r.claims = []*claim{m.holderOf(r).claim}
+	} else if r.method != "Renew" {
 		ids = []string{r.body.RequestID}
 	}
 	for _, id := range ids {
 		if m.claims[id] == nil {
-			index, err := strconv.Atoi(r.body.Resource)
-			must(m.t, err)
-			m.claims[id] = m.newClaim(m.holders[index])
+			m.claims[id] = m.newClaim(m.holderOf(r))
 		}
 		r.claims = append(r.claims, m.claims[id])
 	}
@@ -141,14 +146,27 @@ func (m *model) send(r *message) {
 	case holdsRequests, holdsResponses:
 		r.dueAt = leasehold.Forever
 	}
+	if freeAt := r.claims[0].holder.freeAt; r.method == "Acquire" && r.network == healthy && m.now() < freeAt {
+		r.network, r.dueAt = holdsRequests, freeAt // The claim waits in the queue.
+	}
 	if r.network != holdsRequests && r.network != leaderless {
 		m.apply(r)
 	}
 	m.inFlight = append(m.inFlight, r)
 }
 
-// apply executes a request in the cluster.
+func (m *model) holderOf(r *message) *holder {
+	index, err := strconv.Atoi(r.body.Resource)
+	must(m.t, err)
+	return m.holders[index]
+}
+
+// apply executes a request in the cluster or the store.
 func (m *model) apply(r *message) {
+	if r.isForStore() {
+		r.results = []result{{refusal: pick(m, "", "", "STALE_TOKEN", "BELOW_FLOOR", "STALE_SEQUENCE", "SEQUENCE_REUSED")}}
+		return
+	}
 	for _, c := range r.claims {
 		record := &c.record
 		switch {
@@ -159,14 +177,16 @@ func (m *model) apply(r *message) {
 			record.token, record.expiresAt = uint64(len(m.claims)), m.now()+c.ttl
 		case record.expiresAt <= m.now():
 			record.endReason = "expired"
-		case r.method == "Renew":
+		case r.method == "Renew" && !record.isRevoked:
 			record.expiresAt = m.now() + c.ttl
 		}
 		var proof []byte // Some responses have none.
 		if m.now().Milliseconds()%3 > 0 {
 			proof = []byte(m.now().String())
 		}
-		r.results = append(r.results, result{record.token, record.expiresAt - m.now(), proof, record.endReason})
+		r.results = append(r.results, result{
+			record.token, record.expiresAt - m.now(), proof, record.endReason, record.isRevoked, "",
+		})
 		if r.method == "Cancel" && record.endReason == "" {
 			record.endReason = "cancelled"
 		}
@@ -210,13 +230,17 @@ func (r *message) encodeResponse() *http.Response {
 		return nil
 	case r.network == leaderless:
 		return jsonResponse(http.StatusServiceUnavailable, object{"reason": "NO_LEADER"})
+	case r.results[0].refusal != "":
+		return jsonResponse(http.StatusBadRequest, object{"reason": r.results[0].refusal, "message": "the store refuses"})
+	case r.isForStore():
+		return jsonResponse(http.StatusOK, object{})
 	case r.method == "Cancel":
 		return jsonResponse(http.StatusOK, object{"wasLive": r.results[0].endReason == ""})
 	}
 	var results []object
 	for i, result := range r.results {
 		status, field, body := http.StatusOK, "claim", object{"clusterId": fakeClusterID, "lease": object{
-			"token": fmt.Sprint(result.token), "proof": result.proof,
+			"token": fmt.Sprint(result.token), "proof": result.proof, "isRevoked": result.isRevoked,
 			"ttl": r.claims[i].ttl.String(), "validFor": result.validFor.String(),
 		}}
 		if result.endReason != "" {
@@ -237,7 +261,11 @@ func jsonResponse(status int, body object) *http.Response {
 }
 
 func (m *model) changeNetwork() {
-	m.network = pick(m, healthy, healthy, slow, slow, holdsRequests, holdsResponses, holdsResponses, resets, leaderless)
+	m.setNetwork(pick(m, healthy, healthy, slow, slow, holdsRequests, holdsResponses, holdsResponses, resets, leaderless))
+}
+
+func (m *model) setNetwork(network network) {
+	m.network = network
 	m.log("the network %s", m.network)
 }
 
@@ -254,6 +282,14 @@ func (m *model) forceRelease(h *holder) {
 	if c := h.claim; c != nil && m.isLive(c) {
 		m.log("an operator forces the release of %v", h)
 		c.record.endReason, c.record.wasForced = "forced", true
+	}
+}
+
+// revoke revokes a lease. A claim that still waits is revoked right after its grant.
+func (m *model) revoke(h *holder) {
+	if c := h.claim; c != nil && c.record.endReason == "" {
+		m.log("an operator revokes the lease of %v", h)
+		c.record.isRevoked = true
 	}
 }
 

@@ -3,13 +3,14 @@
 package leasehold_test
 
 // The invariants of the model-based test. They come from "How a lease ends" in README.md and docs/clients.md, and from
-// the ten rules in docs/http.md. The oracle sees only the time, the messages and the public API.
+// the rules in docs/http.md. The oracle sees only the time, the messages and the public API.
 
 import (
 	"bytes"
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -28,7 +29,23 @@ var importantStates = []string{
 	"a renewal succeeds after the caller's context has ended",
 	"MaxHold ends a lease that was renewed after a stop notice",
 	"a method sees a deadline before the timer does",
-	"lost: no renewal", "lost: max_hold", "lost: forced", "lost: replaced", "lost: closed",
+	"lost: no renewal", "lost: max_hold", "lost: forced", "lost: replaced", "lost: closed", "lost: revoked",
+	"lost: the store refuses",
+	"a waiting claim gets a revoked grant",
+	"a retried Acquire gets a revoked grant",
+	"the renewal of an aged grant finds a revocation",
+	"Acquire succeeds after a revoked grant",
+	"a revocation causes the stop notice",
+	"a revocation follows a stop notice",
+	"an earlier renewal extends a revoked lease",
+	"a revoked lease uses the store",
+	"a revoked lease is released",
+	"the store refuses the token of a Get", "the store refuses the token of a List",
+	"the store refuses the token of a Write",
+	"the store refuses the token of a write with an unknown outcome",
+	"the store refuses a sequence number",
+	"the application ends a lease with a refused token",
+	"a lease with a refused token runs out",
 	"SetNote finds a loss",
 	"a release after a stop notice",
 	"a release with HoldAtLeast",
@@ -54,6 +71,13 @@ type oracle struct {
 	hasFault              bool
 	wasRenewed            bool
 	wasRenewedAfterNotice bool
+
+	acquires          int
+	isRevoked         bool
+	isRevocationCause bool // whether the revocation has caused the stop notice
+	followsRevocation bool // whether the holder's previous claim was revoked
+	isRefused         bool // whether the lease was lost because the store has refused its token
+	isKept            bool // whether the claim of that lost lease must still stay
 
 	hasNotice  bool // whether a stop notice was due while the lease was valid
 	isLost     bool
@@ -86,17 +110,26 @@ func (c *claim) mustRetryCancel() bool {
 func (h *holder) deadlines() []time.Duration {
 	if c := h.claim; c.isValid() {
 		return []time.Duration{c.renewBy, c.noticeAt(), c.validUntil}
+	} else if c != nil && c.isKept {
+		return []time.Duration{c.validUntil}
 	}
 	return []time.Duration{0}
 }
 
 func (m *model) newClaim(h *holder) *claim {
-	m.require(h, h.claim == nil || h.claim.record.endReason != "", "a retry has the same request id (rule 3)")
-	h.claim = &claim{holder: h, oracle: oracle{ttl: max(h.options.TTL, ttlMin), holdUntil: leasehold.Forever}}
+	old := h.claim
+	m.require(h, old == nil || old.record.endReason != "" || old.record.wasForced || old.isRevoked && !old.firstCancel.IsZero(),
+		"a retry has the same request id (rule 3)")
+	h.claim = &claim{holder: h, oracle: oracle{
+		ttl: max(h.options.TTL, ttlMin), holdUntil: leasehold.Forever, followsRevocation: old != nil && old.isRevoked,
+	}}
 	return h.claim
 }
 
 func (m *model) lose(c *claim, reason string) {
+	if c != nil {
+		c.isKept = false
+	}
 	if c.isValid() {
 		c.isLost, c.lossReason, c.releaseErr = true, reason, leasehold.ErrLost
 		m.reach(true, "lost: "+reason)
@@ -114,7 +147,12 @@ func (m *model) onTime() {
 		case c.isReleasing && time.Since(c.firstCancel) >= requestTimeout:
 			c.isReleasing = false
 			m.reach(!c.isCancelled, "a release times out")
+		case c.isKept && now >= c.validUntil:
+			c.isKept = false
+			m.reach(true, "a lease with a refused token runs out")
 		case !c.isValid():
+		case now >= c.validUntil && c.isRevoked:
+			m.lose(c, "revoked")
 		case now >= c.validUntil && now >= c.holdUntil:
 			m.reach(c.wasRenewedAfterNotice, "MaxHold ends a lease that was renewed after a stop notice")
 			m.lose(c, "max_hold")
@@ -142,7 +180,9 @@ func (m *model) onAcquired(h *holder, began time.Time, lease *leasehold.Lease, e
 	}
 	m.require(h, lease.Token() == c.token && m.now() < c.noticeAt(), "a new lease has its token, and no stop notice")
 	m.require(h, c.wasRenewed || c.validUntil-m.now() >= c.ttl/2, "an aged grant is renewed first (rule 6)")
+	m.require(h, !c.isRevoked, "Acquire does not return a revoked lease")
 	m.reach(c.wasRenewed, "an aged grant is renewed before Acquire returns")
+	m.reach(c.followsRevocation, "Acquire succeeds after a revoked grant")
 }
 
 func (m *model) onRequest(c *claim, r *message) {
@@ -151,17 +191,23 @@ func (m *model) onRequest(c *claim, r *message) {
 		is := func(text string, want time.Duration) bool { got, _ := time.ParseDuration(text); return got == want }
 		m.require(h, is(r.body.TTL, h.options.TTL) && is(r.body.LockDelay, h.options.LockDelay) &&
 			is(r.body.HoldAtLeast, h.options.HoldAtLeast), "the cluster gets the options")
+		c.acquires++
+	case r.isForStore():
+		m.require(h, r.body.Token == fmt.Sprint(c.token), "each read and write has the token")
+		m.reach(c.isValid() && c.isRevoked, "a revoked lease uses the store")
 	case r.method == "Renew" && c.mustAsk:
 		c.questions = append(c.questions, r)
 	case r.method == "Renew":
 		m.require(h, !c.isLost, "a lost lease is not renewed")
 		m.require(h, m.now() < c.holdUntil, "renewals stop after MaxHold")
+		m.require(h, !c.isRevoked, "a revoked lease is not renewed")
 		m.require(h, c.validUntil-m.now() <= c.ttl*3/4, "a fresh lease is not renewed")
 		m.require(h, c.renewal == nil || c.renewal.node != r.node, "a retry goes to the next node (rule 7)")
 		m.reach(len(r.claims) > 1, "one request renews several leases")
 		c.renewal, c.renewBy = r, m.now()+c.ttl/6
 	case r.method == "Cancel":
 		m.require(h, !c.isInUse || c.isLost && isClosed(h.lost), "a lease is invalid before its Cancel (rule 9)")
+		m.require(h, !c.isKept, "a refused token does not free the resource")
 		m.require(h, r.body.WorkStopped == (c.workStopped || !c.isInUse), "only a release skips the lock-delay (rule 10)")
 		c.firstCancel, c.lastCancel, c.cancels = cmp.Or(c.firstCancel, time.Now()), time.Now(), c.cancels+1
 		m.reach(!c.isInUse && h.ctx.Err() != nil, "a cancelled Acquire withdraws its claim")
@@ -179,6 +225,8 @@ func (m *model) onFault(c *claim, r *message) {
 
 func (m *model) onResponse(c *claim, r *message, got result) {
 	switch hasEnded := got.endReason != ""; {
+	case r.isForStore():
+		m.onStoreResponse(c, r, got.refusal)
 	case r.method == "Cancel": // rule 9
 		c.isCancelled, c.mustAsk = true, hasEnded && c.cancels > 1
 		if c.isReleasing {
@@ -194,6 +242,7 @@ func (m *model) onResponse(c *claim, r *message, got result) {
 			m.reach(true, "a retried release finds a loss")
 		}
 		c.isReleasing = false
+	case c.isKept && r.method == "Renew":
 	case hasEnded:
 		m.reach(c.isValid() && r.method == "SetNote", "SetNote finds a loss")
 		m.lose(c, got.endReason)
@@ -204,7 +253,35 @@ func (m *model) onResponse(c *claim, r *message, got result) {
 		m.lose(c, "replaced")
 	default:
 		m.extend(c, r, got)
+		if got.isRevoked && !c.isRevoked {
+			m.onRevocation(c, r)
+		}
 	}
+}
+
+func (m *model) onRevocation(c *claim, r *message) {
+	m.reach(r.method == "Acquire" && r.sentAt < c.holder.freeAt, "a waiting claim gets a revoked grant")
+	m.reach(r.method == "Acquire" && c.acquires > 1, "a retried Acquire gets a revoked grant")
+	m.reach(r.method == "Renew" && !c.isInUse, "the renewal of an aged grant finds a revocation")
+	m.reach(c.isInUse && !c.hasNotice, "a revocation causes the stop notice")
+	m.reach(c.hasNotice, "a revocation follows a stop notice")
+	c.isRevoked, c.isRevocationCause, c.hasNotice = true, !c.hasNotice, c.isInUse
+}
+
+func (m *model) onStoreResponse(c *claim, r *message, refusal string) {
+	m.reach(c.isValid() && strings.Contains(refusal, "SEQUENCE"), "the store refuses a sequence number")
+	if c.isValid() && (refusal == "STALE_TOKEN" || refusal == "BELOW_FLOOR") {
+		m.reach(true, "the store refuses the token of a "+r.method)
+		m.lose(c, "the store refuses")
+		c.isRefused, c.isKept = true, true
+	}
+}
+
+func (m *model) onStoreResult(h *holder, err error) {
+	m.log("    the store call of %v returns %v", h, err)
+	m.require(h, !isLoss(err) || h.claim.isLost, "a store call reports a loss only for a lost lease")
+	m.reach(h.claim.isKept && reasonOf(err) == "OUTCOME_UNKNOWN" && strings.Contains(err.Error(), "the store refuses"),
+		"the store refuses the token of a write with an unknown outcome")
 }
 
 // extend applies rule 1. The margin allows an error of 0.1 % for each of two clocks.
@@ -216,6 +293,7 @@ func (m *model) extend(c *claim, r *message, got result) {
 	}
 	m.reach(c.isInUse && r != c.renewal, "a renewal succeeds after its hedged request was sent")
 	m.reach(c.hasNotice, "a renewal succeeds after a stop notice")
+	m.reach(c.isRevoked && !got.isRevoked, "an earlier renewal extends a revoked lease")
 	m.reach(c.holder.ctx.Err() != nil, "a renewal succeeds after the caller's context has ended")
 	c.validUntil, c.renewBy, c.renewal, c.hasFault = until, until-c.ttl*2/3, nil, false
 	c.wasRenewed, c.wasRenewedAfterNotice = r.method == "Renew", c.hasNotice && m.now() < c.holdUntil
@@ -224,9 +302,11 @@ func (m *model) extend(c *claim, r *message, got result) {
 	}
 }
 
-// expectEnd records that the application ends its lease. Only the first call on a valid lease has an effect.
+// expectEnd records that the application ends its lease. Only the first call on a live claim has an effect.
 func (m *model) expectEnd(h *holder, isRelease bool, timeout time.Duration, check func(error) bool) *endCall {
-	if c := h.claim; c.isValid() {
+	if c := h.claim; c.isValid() || c.isKept {
+		m.reach(c.isKept, "the application ends a lease with a refused token")
+		m.reach(isRelease && c.isRevoked, "a revoked lease is released")
 		m.reach(isRelease && c.hasNotice, "a release after a stop notice")
 		m.reach(isRelease && h.options.HoldAtLeast > 0, "a release with HoldAtLeast")
 		m.lose(c, "this process")
@@ -241,6 +321,9 @@ func (m *model) expectEnd(h *holder, isRelease bool, timeout time.Duration, chec
 func (m *model) expectRelease(h *holder, isRelease bool, timeout time.Duration) *endCall {
 	c, began := h.claim, time.Now()
 	return m.expectEnd(h, isRelease, timeout, func(err error) bool {
+		if c.isRefused {
+			return isLoss(err) && errors.Is(err, leasehold.ErrStaleToken)
+		}
 		return !c.isReleasing && errors.Is(err, c.releaseErr) ||
 			time.Since(began) >= timeout && errors.Is(err, context.DeadlineExceeded) ||
 			m.isClosed && c.releaseErr == leasehold.ErrUnavailable && errors.Is(err, leasehold.ErrClosed)
@@ -251,7 +334,7 @@ func (m *model) expectDo(h *holder, result error) *endCall {
 	c := h.claim
 	m.reach(c.isValid() && result == errPanic, "the work panics under a valid lease")
 	return m.expectEnd(h, result == nil, c.validUntil-m.now(), func(err error) bool {
-		if result == errPanic || !c.hasNotice && !isLoss(c.releaseErr) {
+		if result == errPanic || !c.hasNotice && !c.isRefused && !isLoss(c.releaseErr) {
 			return err == result
 		}
 		return isLoss(err) && (result == nil || errors.Is(err, result)) &&
@@ -273,6 +356,7 @@ func (m *model) checkHolder(h *holder) {
 	}
 	if h.lease == nil {
 		m.require(h, h.hasFailed || h.ctx.Err() == nil && !m.isClosed, "Acquire ends with its context or client")
+		m.require(h, c == nil || !c.isRevoked || !c.firstCancel.IsZero(), "Acquire cancels a revoked grant")
 		if h.hasFailed && c != nil && m.isLive(c) {
 			m.require(h, !c.firstCancel.IsZero(), "a failed Acquire withdraws its claim (rule 8)")
 		}
@@ -282,11 +366,15 @@ func (m *model) checkHolder(h *holder) {
 	m.require(h, c.isLost || c.record.wasForced || m.isLive(c), "the cluster reserves the resource of a valid lease (C1)")
 	m.require(h, !isDone || mustStop, "the context does not end early")
 	m.require(h, !isLost || c.isLost, "the lease is not lost early")
-	m.require(h, !isLost || isDone && !c.firstCancel.IsZero(), "a loss ends the context, and sends a Cancel (rule 8)")
+	mayKeep := c.isKept || c.isRefused && now < m.polledBy
+	m.require(h, !isLost || isDone && (mayKeep || !c.firstCancel.IsZero()),
+		"a loss ends the context, and sends a Cancel (rule 8)")
+	m.require(h, !c.isRefused || isLost, "a refused token is a loss at once")
 	if now >= m.polledBy {
 		m.require(h, isDone == mustStop, "the context ends on time")
 		m.require(h, isLost == c.isLost, "the lease is lost on time")
-		m.require(h, c.isLost || now >= c.holdUntil || now < c.renewBy, "the lease is renewed on time (rule 7)")
+		m.require(h, c.isLost || c.isRevoked || now >= c.holdUntil || now < c.renewBy,
+			"the lease is renewed on time (rule 7)")
 		// No deadline is pending now, so these calls hide nothing.
 		state, left := m.expectedState(c)
 		m.require(h, h.lease.State() == state && h.lease.Remaining() == left, "State and Remaining are correct")
@@ -302,6 +390,7 @@ func (m *model) checkHolder(h *holder) {
 			"the cause is the stop notice or the loss")
 		m.require(h, c.isLost || strings.Contains(c.cause.Error(), "max_hold") == (now >= c.holdUntil),
 			"the cause explains the stop notice")
+		m.require(h, strings.Contains(c.cause.Error(), "revoked") == c.isRevocationCause, "the cause names a revocation")
 	}
 	h.endCalls = slices.DeleteFunc(h.endCalls, func(call *endCall) bool {
 		mustWait := c.isReleasing && time.Now().Before(call.deadline)

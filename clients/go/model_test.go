@@ -29,7 +29,7 @@ import (
 
 const (
 	defaultSequences  = 250
-	eventsPerSequence = 45
+	eventsPerSequence = 55
 	requestTimeout    = 2 * time.Second
 )
 
@@ -54,6 +54,14 @@ var events = []struct {
 	{2, (*model).cancelContext},
 	{2, func(m *model, h *holder) { m.cancelContext(h); m.end(h) }},
 	{1, (*model).setNote},
+	{4, (*model).revoke},
+	{4, (*model).revokeNewClaim},
+	{2, func(m *model, h *holder) { m.revoke(h); m.suspendUntilNotice(h) }},
+	{4, (*model).revokeBetweenRenewals},
+	{2, func(m *model, h *holder) { m.revokeBetweenRenewals(h); m.useStore(h); m.settle(); m.end(h) }},
+	{4, (*model).useStore},
+	{5, (*model).retryStoreCall},
+	{2, func(m *model, h *holder) { m.useStore(h); m.settle(); m.end(h) }},
 }
 
 // This test runs alone, because the whole process has one clock.
@@ -88,6 +96,7 @@ type model struct {
 	polledBy  time.Duration // when the client must have noticed the latest suspension
 
 	client   *leasehold.Client
+	store    *leasehold.Store
 	isClosed bool
 	holders  []*holder // the index is the name of the resource
 
@@ -102,7 +111,8 @@ type holder struct {
 	options   leasehold.Options
 	ctx       context.Context // the argument of Acquire or Do
 	cancel    context.CancelFunc
-	claim     *claim // the latest
+	freeAt    time.Duration // until then, the holder waits behind another client
+	claim     *claim        // the latest
 	hasFailed bool
 	lease     *leasehold.Lease
 
@@ -127,12 +137,16 @@ func runSequence(t *testing.T, seed uint64, reached map[string]int) {
 		t: t, random: rand.New(rand.NewPCG(seed, 0)), reached: reached, inbox: make(chan func(), 1000),
 		began: time.Now(), network: healthy, claims: map[string]*claim{},
 	}
-	client, err := leasehold.New(leasehold.Config{
-		Endpoints: []string{"192.0.2.1:1", "192.0.2.2:1"}, ClusterID: fakeClusterID, Timeout: requestTimeout,
-		Logger: slog.New(slog.DiscardHandler),
-	}.WithTransport(m))
+	config := leasehold.Config{
+		Endpoints: []string{"192.0.2.1:1", "192.0.2.2:1"}, Stores: []string{"192.0.2.3:1"}, ClusterID: fakeClusterID,
+		Timeout: requestTimeout, Logger: slog.New(slog.DiscardHandler),
+	}.WithTransport(m)
+	client, err := leasehold.New(config)
 	must(t, err)
 	m.client = client
+	m.store, err = leasehold.NewStore(config)
+	must(t, err)
+	defer m.store.Close()
 	// All goroutines of the client must end, or synctest reports a deadlock.
 	t.Cleanup(func() {
 		if !m.isClosed {
@@ -260,12 +274,51 @@ func (m *model) suspendUntilNotice(h *holder) {
 	}
 }
 
+// revokeBetweenRenewals makes the response of an earlier renewal arrive after the news of a revocation.
+func (m *model) revokeBetweenRenewals(h *holder) {
+	if c := h.claim; c.isValid() && !c.isRevoked {
+		m.setNetwork(holdsResponses)
+		m.sleep(c.renewBy - m.now())
+		earlier := c.renewal
+		m.revoke(h)
+		m.setNetwork(holdsRequests) // The later renewal arrives late, so it proves less validity than the earlier one.
+		m.sleep(c.ttl / 5)
+		m.setNetwork(healthy)
+		for _, r := range []*message{c.renewal, earlier} {
+			if r != nil {
+				r.dueAt = m.now()
+				m.settle()
+			}
+		}
+	}
+}
+
+// revokeNewClaim revokes a lease before its first response, or between that response and its first renewal.
+func (m *model) revokeNewClaim(*holder) {
+	m.setNetwork(pick(m, m.network, slow))
+	m.acquire()
+	m.settle()
+	m.revoke(m.holders[len(m.holders)-1])
+	m.sleep(pick(m, 0, time.Second))
+}
+
+// retryStoreCall loses the first response of the store.
+func (m *model) retryStoreCall(h *holder) {
+	m.setNetwork(resets)
+	m.useStore(h)
+	m.settle()
+	m.setNetwork(healthy)
+}
+
 func (m *model) acquire() {
 	ttl := pick(m, ttlMin/2, 3*time.Second, 3*time.Second, 6*time.Second)
 	h := &holder{resource: strconv.Itoa(len(m.holders)), options: leasehold.Options{
 		TTL: ttl, Notice: pick(m, 0, ttl/5, ttl/3), MaxHold: pick(m, 0, 0, ttl/30, ttl/2, ttl, ttl*5/4, 2*ttl),
 		HoldAtLeast: pick(m, 0, 0, time.Minute), LockDelay: pick(m, 0, time.Hour),
 	}}
+	if h.options.HoldAtLeast == 0 && pick(m, true, false, false) {
+		h.options.Wait, h.freeAt = leasehold.Forever, m.now()+pick(m, ttl/10, ttl*3/5)
+	}
 	h.ctx, h.cancel = context.WithCancel(m.t.Context())
 	m.holders = append(m.holders, h)
 	began, method := time.Now(), pick(m, "Acquire", "Do")
@@ -351,6 +404,28 @@ func (m *model) setNote(h *holder) {
 			isOutage := errors.Is(err, leasehold.ErrUnavailable) || errors.Is(err, leasehold.ErrClosed)
 			m.require(h, h.claim.isLost && isLoss(err) || !wasLost && (err == nil || isOutage), "SetNote reports a loss")
 		}
+	}()
+}
+
+func (m *model) useStore(h *holder) {
+	if h.lease == nil {
+		return
+	}
+	method, ctx, data := pick(m, "Get", "List", "Put", "Put", "Once"), m.t.Context(), m.store.Fenced(h.lease)
+	m.log("%v calls %s of the store", h, method)
+	go func() {
+		var err error
+		switch method {
+		case "Get":
+			_, err = data.Get(ctx, "key")
+		case "List":
+			_, err = data.List(ctx, "")
+		case "Put":
+			_, err = data.Put(ctx, "key", nil)
+		case "Once":
+			_, err = data.Once(ctx, "run", func(context.Context) error { return nil })
+		}
+		m.inbox <- func() { m.onStoreResult(h, err) }
 	}()
 }
 

@@ -12,7 +12,7 @@ const backlogMax = 1_000
 
 // Observe follows the exclusive holder of a resource, such as the leader of an election. It yields the current holder,
 // and then each change: another holder, another note, or nil for no holder. It needs the "inspect" permission. With the
-// name of a slot, such as "orders#200", it follows the holder of that slot.
+// name of a slot, such as "orders#200", it follows the holder of that slot. A revoked lease counts until it has ended.
 //
 // Holders come in the order of their tokens, and nil can come between two of them. A holder may have been replaced by
 // the time that it is yielded. After an outage, the sequence skips to the current holder. All observers of a resource

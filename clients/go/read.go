@@ -11,9 +11,11 @@ type Holder struct {
 	Token uint64 // the fencing token
 	Note  string // from [Options.Note] or [Lease.SetNote]
 	Slot  int    // the number of the slot; 0 if the resource has no slots
+	// Revoked says that an operator has revoked the lease, which is still held. [Client.Observe] never sets it.
+	Revoked bool
 }
 
-func (l wireLease) holder() *Holder { return &Holder{l.Holder, l.Token, l.Note, l.Slot} }
+func (l wireLease) holder() *Holder { return &Holder{l.Holder, l.Token, l.Note, l.Slot, l.IsRevoked} }
 
 // Get returns the holders of a resource, oldest first, and at most 101. A free resource has none. The read is
 // linearizable, and needs the "inspect" permission. With the name of a slot, such as "orders#200", Get returns only the

@@ -132,7 +132,7 @@ func (c *Client) visit(now clock.Reading) time.Duration {
 	var soon []*Lease
 	for _, l := range c.held() {
 		l.mu.Lock()
-		if left := l.remaining(now); left > 0 {
+		if left := l.remainingClaim(now); left > 0 {
 			next = min(next, left)
 			if l.notice == nil {
 				next = min(next, left-l.noticePeriod, l.renewUntil.Remaining(now))
@@ -206,6 +206,9 @@ func (c *Client) renew(r *renewal) {
 		case result.Claim.Lease.Token != l.token:
 			// The cluster had forgotten the request id, and a late Acquire has made a new claim with it.
 			l.finish("another claim has replaced it", false)
+		case result.Claim.Lease.IsRevoked && !l.isInUse:
+			// AcquireAll still waits for another resource. It starts over when it finds this lease lost.
+			l.finish("an operator has revoked it", false)
 		case l.extend(sent, result.Claim.Lease, now):
 			next = min(next, l.schedule.sendAt.Remaining(now))
 		}

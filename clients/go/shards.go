@@ -55,14 +55,14 @@ type Shard struct {
 // permissions "hold" and "inspect" on "orders" and under "orders/workers/".
 //
 // The context of work has the values of ctx. It is cancelled by a stop notice: the shard must move, the worker leaves,
-// or renewals fail. The lease stays valid until [Lease.Lost] is closed, so work can save its state with
-// [context.WithoutCancel]. The worker never releases a shard whose work still runs. But a lost shard can start again
-// immediately, even in this process.
+// renewals fail, or an operator revokes the lease of the shard or the worker. The lease stays valid until [Lease.Lost]
+// is closed, so work can save its state with [context.WithoutCancel]. The worker never releases a shard whose work
+// still runs. But a lost shard can start again immediately, even in this process.
 //
 //   - If work returns nil after notice, the worker releases the shard without a lock-delay. After an error it abandons
 //     the shard, because a request may still be in flight. It logs each error except that of the context.
 //   - If work returns without notice, the worker logs that, and abandons the shard after a backoff of 1 to 30 s.
-//     If all its work fails, healthy workers take over.
+//     If all its work fails, healthy workers take over. The same applies after a store has refused the token.
 //   - If work panics, the worker abandons the shard, as [Client.Do] does. Then the panic crashes the process.
 //
 // When ctx ends, the worker leaves: RunShards sends a stop notice to all shards, waits for their work, and waits up to
@@ -232,7 +232,7 @@ func (w *shardWorker) claimShard(ctx context.Context, claim *shardClaim) {
 			continue
 		}
 		if w.accept(ctx, claim, lease) {
-			w.runShard(withLeases(context.WithoutCancel(ctx), lease), lease)
+			w.runShard(ctx, lease)
 		} else {
 			_ = lease.endWork(true) // No work has run, so a lost lease does not matter.
 		}
@@ -253,7 +253,8 @@ func (w *shardWorker) accept(ctx context.Context, claim *shardClaim, lease *Leas
 }
 
 // runShard runs the work, and ends the lease.
-func (w *shardWorker) runShard(ctx context.Context, lease *Lease) {
+func (w *shardWorker) runShard(membership context.Context, lease *Lease) {
+	ctx := withLeases(context.WithoutCancel(membership), lease)
 	running, markReturned := context.WithCancel(context.Background())
 	defer markReturned()
 	context.AfterFunc(ctx, func() { w.onNotice(running, lease) })
@@ -269,6 +270,12 @@ func (w *shardWorker) runShard(ctx context.Context, lease *Lease) {
 		w.logger.Warn("leasehold: the work on a shard ended without a stop notice; restarting it after a backoff",
 			"shard", lease.slot, "backoff", pause, "error", err)
 		sleep(ctx, pause)
+	case errors.Is(context.Cause(ctx), ErrStaleToken):
+		// Without a backoff, the worker would spin if the store also refuses new tokens.
+		pause := w.recordFailure(lease.slot)
+		w.logger.Warn("leasehold: the store has refused the token of a shard; restarting it after a backoff",
+			"shard", lease.slot, "backoff", pause, "error", context.Cause(ctx))
+		sleep(membership, pause)
 	case err == nil:
 		hasSucceeded = true
 	case !errors.Is(err, ctx.Err()) && !errors.Is(err, context.Cause(ctx)):

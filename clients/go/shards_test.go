@@ -3,9 +3,12 @@ package leasehold_test
 // The conformance suite tests how shards move. These tests cover the parts that only Go has.
 
 import (
+	"cmp"
 	"context"
+	"log/slog"
 	"runtime"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -62,6 +65,32 @@ func TestShardContextIsCancelledAfterSuspend(t *testing.T) {
 		}
 		return nil
 	}))
+}
+
+func TestAWorkerBacksOffIfTheStoreRefusesTheTokensOfAShard(t *testing.T) {
+	t.Parallel()
+	log := &syncBuffer{}
+	client := connect(t, leasehold.Config{Logger: slog.New(slog.NewTextHandler(log, nil))})
+	store, group := openStore(t), newResource(t)
+	ctx, leave := context.WithTimeout(t.Context(), testTimeout)
+	defer leave()
+	var starts atomic.Int64
+	must(t, client.RunShards(ctx, group, 1, "a", leasehold.ShardOptions{},
+		func(ctx context.Context, shard *leasehold.Shard) error {
+			if starts.Add(1) == 3 {
+				leave()
+			}
+			forged := shard.Grant()
+			forged.Token++
+			successor, err := store.FencedBy(forged)
+			if err != nil {
+				return err
+			}
+			return cmp.Or(errorOf(successor.Write(ctx)), errorOf(store.Fenced(shard.Lease).Get(ctx, "a")))
+		}))
+	if !log.contains("refused the token") || !log.contains("backoff=2s") {
+		t.Error("the worker has not doubled its backoff")
+	}
 }
 
 func TestClosingTheClientEndsItsWorker(t *testing.T) {

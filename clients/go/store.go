@@ -7,7 +7,8 @@ import (
 )
 
 // A Store is a client of the Leasehold store: a key-value store that refuses stale fencing tokens. Each key belongs to
-// a resource. Reads need no lease, and writes go through [Store.Fenced]. It is safe for concurrent use.
+// a resource. A holder reads and writes through [Store.Fenced]. [Store.Get] and [Store.List] are for clients without a
+// lease. It is safe for concurrent use.
 type Store struct {
 	config Config
 	stores *cluster
@@ -40,14 +41,14 @@ func (s *Store) Close() error {
 	return nil
 }
 
-// Get reads a key without a lease. A missing key is not an error: its [Entry.Version] is 0. To write the value back,
-// read it with [FencedStore.Get].
+// Get reads a key without a lease. A missing key is not an error: its [Entry.Version] is 0. If a write depends on
+// the value, use [FencedStore.Get], because an earlier holder can still change the value after this read.
 func (s *Store) Get(ctx context.Context, resource, key string) (Entry, error) {
 	return s.get(ctx, storeRequest{Resource: resource}, key)
 }
 
 // List reads the keys of a resource that start with prefix, in byte order, without a lease. It reads up to 1,000 keys
-// or 3 MiB at a time, so a longer list is not a snapshot.
+// or 3 MiB at a time, so a longer list is not a snapshot. If a write depends on the result, use [FencedStore.List].
 func (s *Store) List(ctx context.Context, resource, prefix string) ([]Entry, error) {
 	return s.list(ctx, storeRequest{Resource: resource}, prefix)
 }

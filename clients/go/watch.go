@@ -76,6 +76,7 @@ func (w *watcher) follow(ctx context.Context) error {
 	var current observation
 	if lease := read.response.State.Lease; lease != nil && w.follows(lease.Kind) {
 		current.holder = *lease.holder()
+		current.holder.Revoked = false // The event of a new note does not have this flag, so it could not be kept correct.
 	}
 	// After an error, reporting a holder signals recovery, so wait until the watch is established.
 	if w.last == nil || w.last.err == nil {
@@ -113,10 +114,11 @@ func (w *watcher) reportEvents(message watchResponse) {
 }
 
 // holder returns the lease after the event, or the zero Holder if it has ended. Events of queued claims are ignored.
+// So is a revocation, because the lease is still held.
 func (e wireEvent) holder() (holder Holder, isChange bool) {
 	switch e.Kind {
 	case "EVENT_KIND_GRANTED", "EVENT_KIND_NOTE_SET":
-		return Holder{e.Holder, e.Token, e.Note, e.Slot}, e.Token != 0
+		return Holder{Name: e.Holder, Token: e.Token, Note: e.Note, Slot: e.Slot}, e.Token != 0
 	case "EVENT_KIND_RELEASED", "EVENT_KIND_EXPIRED":
 		return Holder{}, e.Token != 0
 	}

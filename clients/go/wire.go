@@ -68,16 +68,17 @@ type acquireResponse struct {
 }
 
 type wireLease struct {
-	Token    uint64   `json:"token,string"`
-	Holder   string   `json:"holder"`
-	TTL      duration `json:"ttl"`
-	ValidFor duration `json:"validFor"`
-	Proof    []byte   `json:"proof"`
-	Kind     string   `json:"kind"`
-	Slot     int      `json:"slot"`
-	Slots    int      `json:"slots"`
-	FencedAs string   `json:"fencedAs"`
-	Note     string   `json:"note"`
+	Token     uint64   `json:"token,string"`
+	Holder    string   `json:"holder"`
+	TTL       duration `json:"ttl"`
+	ValidFor  duration `json:"validFor"`
+	Proof     []byte   `json:"proof"`
+	Kind      string   `json:"kind"`
+	Slot      int      `json:"slot"`
+	Slots     int      `json:"slots"`
+	FencedAs  string   `json:"fencedAs"`
+	Note      string   `json:"note"`
+	IsRevoked bool     `json:"isRevoked"`
 }
 
 type renewRequest struct {

@@ -678,3 +678,29 @@ def an_observer_reports_that_the_node_has_no_room_for_its_watch(testbed):
     for resource in "a", "b":
         driver.send("observe", resource=resource)
     wait_for(lambda: driver.outages, "the report of the observer without a watch", 2 * WAIT_TIMEOUT)
+
+
+@scenario(47)
+def a_revoked_lease_has_notice_and_stays_valid_until_it_ends(testbed):
+    driver = testbed.connected_driver()
+    lease = driver.acquire("saves", lock_delay=HOUR)
+    testbed.revoke("saves", lease.token)
+    lease.wait_for_notice()
+    lease.send("release").succeeds()
+    testbed.rival.acquire("saves", wait=0)
+
+    # This holder hears nothing. The rival checks that it gets the resource only after the holder's validity.
+    lease = driver.acquire("deaf")
+    testbed.stays_held(0, lease)
+    testbed.hold(RESPONSES)
+    testbed.revoke("deaf", lease.token)
+    lease.wait_for_loss()
+    testbed.wait_for_count("deaf", "holders", 0)
+    testbed.resume()
+
+    # A lease that is revoked before the library knows of its grant never reaches the application.
+    request, token = acquire_with_held_response(testbed, driver, "unknown", HOUR, wait=FOREVER, lock_delay=HOUR)
+    testbed.revoke("unknown", token)
+    testbed.reset()
+    lease = request.lease()
+    expect(lease.token > token and not lease.should_stop(), "the application got a revoked lease")

@@ -223,3 +223,15 @@ def a_worker_with_a_full_quota_offers_its_share_to_the_others_and_keeps_trying(t
     wait_for(lambda: cluster.get(worker.resource)["lease"]["note"] == "shards=4 failing", "the word `failing`")
     cluster.run("cluster", "set", "claims_per_client_max", "5")
     group.wait_for_shares({worker: 4})
+
+
+@scenario(48)
+def a_revoked_shard_or_worker_stops_and_starts_again_with_a_new_token(testbed):
+    group = Group(testbed, "orders", 2, ttl=TTL, lock_delay=HOUR)
+    worker = group.start(testbed.start_driver(), "a")
+    group.wait_for_shares({worker: 2})
+    for resource, starts in [("orders", 3), (worker.resource, 5)]:
+        testbed.revoke(resource, testbed.cluster.token(resource))
+        wait_for(lambda: len(worker.work()) >= starts, "new work")
+        group.wait_for_shares({worker: 2})
+        group.expect_starts(starts)

@@ -159,6 +159,9 @@ class Testbed:
             wait_for(is_decided, "the outcome of a late Acquire")
         return b"ENDED" not in answers
 
+    def revoke(self, resource, token):
+        self.cluster.run("revoke", resource, "--token", token, "--reason", "a test", "--no-wait")
+
     def wait_for_holder(self, resource):
         """Waits until the resource is held, and returns the token."""
         return wait_for(lambda: self.cluster.token(resource), f"a lease on {resource!r}")

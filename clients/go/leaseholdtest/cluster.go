@@ -1,5 +1,5 @@
-// Package leaseholdtest tests an application against a real Leasehold node and store. A test can take a lease away from
-// the application, and cut the application off from the node.
+// Package leaseholdtest tests an application against a real Leasehold node and store. A test can revoke a lease, take it
+// over by force, and cut the application off from the node.
 //
 // It needs Linux or macOS, and the leasehold binary: in the PATH, or named by LEASEHOLD_BINARY. The section "Test your
 // application" of the library's README has examples.
@@ -107,7 +107,7 @@ func (c *Cluster) newClient(config leasehold.Config) *leasehold.Client {
 
 // CutOff closes the connections of all the application's clients to the node, and refuses new ones until
 // [Cluster.Reconnect]. Their leases get a stop notice and expire, so give them a short ttl. The store stays reachable,
-// and [Cluster.TakeOver] still works.
+// and [Cluster.TakeOver] and [Cluster.Revoke] still work.
 func (c *Cluster) CutOff() { c.relay.disconnect() }
 
 // Reconnect ends [Cluster.CutOff].

@@ -50,6 +50,23 @@ func TestTakeOverFencesEveryLeaseKindAndIgnoresEnvironmentVariables(t *testing.T
 	}
 }
 
+func TestRevokeMarksEachLeaseOfEveryKindAndEndsNone(t *testing.T) {
+	cluster := leaseholdtest.Start(t)
+	cluster.Revoke("free")
+	for resource, options := range map[string]leasehold.Options{"shared": {Shared: true}, "slot": {Slots: 2}} {
+		options.TTL = time.Hour
+		for range 2 {
+			_, err := cluster.Client.Acquire(t.Context(), resource, options)
+			must(t, err)
+		}
+		cluster.Revoke(resource)
+		holders, err := cluster.Client.Get(t.Context(), resource)
+		if must(t, err); len(holders) != 2 || !holders[0].Revoked || !holders[1].Revoked {
+			t.Errorf("%s: got %+v", resource, holders)
+		}
+	}
+}
+
 func TestTakeOverBypassesLockDelayAndWaitersWhileTheClientIsCutOff(t *testing.T) {
 	cluster := leaseholdtest.Start(t)
 	options := leasehold.Options{Wait: leasehold.Forever, LockDelay: time.Hour}

@@ -16,6 +16,8 @@ import (
 const (
 	takeOverTimeout = time.Minute
 	pollInterval    = 10 * time.Millisecond
+	// The exit code of "leasehold revoke" if the lease has already ended.
+	exitLeaseEnded = 76
 )
 
 // A resourceState is the output of "leasehold get".
@@ -37,9 +39,9 @@ type claim struct {
 // rival). The store has seen the rival's token, so it refuses the old one. Release the lease to let the application
 // continue.
 //
-// As after a long pause, the old holder does not know that it has lost the lease. It finds out with its next renewal,
-// within a third of its ttl. Each client that is already queued gets the lease and then loses it, because the rival
-// cannot skip the queue. For a semaphore, the rival gets the lowest free slot.
+// As after a long pause, the old holder does not know that it has lost the lease. It finds out with its next request
+// to the store, or with its next renewal, within a third of its ttl. Each client that is already queued gets the lease
+// and then loses it, because the rival cannot skip the queue. For a semaphore, the rival gets the lowest free slot.
 //
 // TakeOver calls [testing.T.Fatal] if it fails.
 func (c *Cluster) TakeOver(resource string) *leasehold.Lease {
@@ -76,6 +78,25 @@ func (c *Cluster) TakeOver(resource string) *leasehold.Lease {
 		state, isRival := c.read(resource), func(waiter claim) bool { return waiter.Holder == name }
 		if slices.ContainsFunc(state.Queue, isRival) || state.QueueLength > len(state.Queue) {
 			forceErr = c.forceRelease(resource, state, name)
+		}
+	}
+}
+
+// Revoke revokes each lease of a resource, as "leasehold revoke" does, and does not wait for their end. Each holder
+// gets its stop notice with its next renewal, within a third of its ttl. Its lease stays valid until it is released or
+// expires. With the name of a slot, such as "orders#7", Revoke revokes only that lease.
+//
+// Revoke calls [testing.T.Fatal] if it fails.
+func (c *Cluster) Revoke(resource string) {
+	c.t.Helper()
+	state := c.read(resource)
+	for _, lease := range append(state.OtherLeases, state.claim) {
+		if lease.Token == "" {
+			continue
+		}
+		_, err := c.run("revoke", "--token", lease.Token.String(), "--reason", "a test revokes", "--no-wait", "--", resource)
+		if exit := (*exec.ExitError)(nil); !errors.As(err, &exit) || exit.ExitCode() != exitLeaseEnded {
+			c.must(err)
 		}
 	}
 }
