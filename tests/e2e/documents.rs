@@ -113,3 +113,24 @@ fn every_file_named_in_a_document_or_comment_exists() {
     assert!(names > 50, "only {names} names were found");
     assert!(missing.is_empty(), "{missing:#?}");
 }
+
+#[test]
+fn each_guarantee_of_the_readme_names_tests_that_exist() {
+    let section = |file: &str, heading: &str| {
+        let text = fs::read_to_string(root().join(file)).unwrap();
+        text.split("\n## ").find(|it| it.starts_with(heading)).unwrap().to_owned()
+    };
+    let guarantees = section("README.md", "Guarantees");
+    let numbers = guarantees.lines().filter_map(|it| it.split_once(". ")?.0.parse::<u8>().ok());
+    let table = section("tests/README.md", "The tests of each guarantee");
+    let rows = Vec::from_iter(table.lines().filter(|it| it.starts_with("| ")).skip(1));
+    assert_eq!(rows.len(), numbers.count());
+    for row in rows {
+        let links = Vec::from_iter(row.split("[`").skip(1).map(|it| it.split_once("`](").unwrap()));
+        assert!(!links.is_empty(), "{row}");
+        for (test, rest) in links {
+            let file = root().join("tests").join(rest.split_once(')').unwrap().0);
+            assert!(fs::read_to_string(&file).unwrap().contains(test), "{file:?}: {test}");
+        }
+    }
+}
