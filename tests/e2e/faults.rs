@@ -170,8 +170,12 @@ async fn a_paused_follower_serves_no_stale_read_when_it_resumes() {
             assert_eq!(held.map(|held| held.token), Some(lease.token));
             answered += 1;
         }
-        let release =
-            pb::ReleaseRequest { resource: "read".into(), token: lease.token, work_stopped: false };
+        let release = pb::ReleaseRequest {
+            resource: "read".into(),
+            token: lease.token,
+            work_stopped: false,
+            is_abandoned: false,
+        };
         cluster.lease_client(leader).release(release).await.unwrap();
     }
     assert!(answered > 0, "it never answered");

@@ -55,15 +55,23 @@ async fn a_follower_serves_the_whole_lifecycle_of_a_lease() {
     let free = client.get(get("smoke/never")).await.unwrap().into_inner().state.unwrap();
     assert!(free.lease.is_none(), "a free resource is an answer, not an error");
 
-    let wrong =
-        pb::ReleaseRequest { resource: "smoke/b".into(), token: lease.token, work_stopped: false };
+    let wrong = pb::ReleaseRequest {
+        resource: "smoke/b".into(),
+        token: lease.token,
+        work_stopped: false,
+        is_abandoned: false,
+    };
     let wrong = client.release(wrong).await.unwrap_err();
     assert_eq!(
         (wrong.code(), reason(&wrong).as_str()),
         (Code::FailedPrecondition, "WRONG_RESOURCE")
     );
-    let never =
-        pb::ReleaseRequest { resource: "smoke/a".into(), token: u64::MAX, work_stopped: false };
+    let never = pb::ReleaseRequest {
+        resource: "smoke/a".into(),
+        token: u64::MAX,
+        work_stopped: false,
+        is_abandoned: false,
+    };
     let never = client.release(never).await.unwrap_err();
     assert_eq!((never.code(), reason(&never).as_str()), (Code::NotFound, "TOKEN_NOT_FOUND"));
     let waiter = acquire_waiting("smoke/a", "bob", TTL, TTL);
@@ -76,8 +84,12 @@ async fn a_follower_serves_the_whole_lifecycle_of_a_lease() {
     };
     while !matches!(next().await, Message::Acquired(_)) {}
 
-    let release =
-        pb::ReleaseRequest { resource: "smoke/a".into(), token: lease.token, work_stopped: false };
+    let release = pb::ReleaseRequest {
+        resource: "smoke/a".into(),
+        token: lease.token,
+        work_stopped: false,
+        is_abandoned: false,
+    };
     assert!(client.release(release.clone()).await.unwrap().into_inner().was_held);
     assert!(
         !client.release(release).await.unwrap().into_inner().was_held,
@@ -94,8 +106,11 @@ async fn a_follower_serves_the_whole_lifecycle_of_a_lease() {
     assert_eq!(reason(&ended), "ENDED", "one request id is granted at most once");
 
     let cancelled_early = acquire("smoke/c", "ann", TTL);
-    let cancel =
-        pb::CancelRequest { request_id: cancelled_early.request_id.clone(), work_stopped: false };
+    let cancel = pb::CancelRequest {
+        request_id: cancelled_early.request_id.clone(),
+        work_stopped: false,
+        is_abandoned: false,
+    };
     assert!(!client.cancel(cancel).await.unwrap().into_inner().was_live);
     let late = client.acquire(cancelled_early).await.unwrap_err();
     assert_eq!(reason(&late), "ENDED", "a cancel that overtakes its acquire still counts");

@@ -118,6 +118,7 @@ pub fn waiting_from_answer(claim: &ClaimAnswer, place: u64) -> pb::Waiting {
         slots,
         principal: String::new(),
         waited_for: None,
+        is_disconnected: claim.is_disconnected,
     }
 }
 
@@ -137,6 +138,7 @@ pub fn answer_from_claim(claim: &pb::Claim) -> Result<ClaimAnswer, BadField> {
             proof: None,
             is_foreign: false,
             is_revoked: false,
+            is_disconnected: waiting.is_disconnected,
         }),
         None => Err(BadField::new("claim.standing", "nothing", "a lease or a waiting claim")),
     }
@@ -156,6 +158,7 @@ pub fn answer_from_lease(lease: &pb::Lease) -> Result<ClaimAnswer, BadField> {
         proof: GrantProof::from_optional(&lease.proof)?,
         is_foreign: false,
         is_revoked: lease.is_revoked,
+        is_disconnected: false,
     })
 }
 
@@ -177,6 +180,8 @@ pub fn event_to_wire(event: &Event) -> pb::Event {
     let (kind, token, ttl) = match event.kind {
         EventKind::Granted { token, ttl, .. } => (pb::EventKind::Granted, Some(token), Some(ttl)),
         EventKind::Queued { ttl, .. } => (pb::EventKind::Queued, None, Some(ttl)),
+        EventKind::Disconnected => (pb::EventKind::Disconnected, None, None),
+        EventKind::Reconnected => (pb::EventKind::Reconnected, None, None),
         EventKind::NoteSet { token } => (pb::EventKind::NoteSet, token, None),
         EventKind::Revoked { token } => (pb::EventKind::Revoked, Some(token), None),
         EventKind::Ended { token, why } => match why {

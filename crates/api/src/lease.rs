@@ -126,15 +126,17 @@ pub struct CheckedRelease {
     pub token: FencingToken,
     /// Whether the client says that its work has stopped.
     pub work_stopped: bool,
+    /// Whether the client says that it gave up its work.
+    pub is_abandoned: bool,
 }
 
 impl TryFrom<pb::ReleaseRequest> for CheckedRelease {
     type Error = BadField;
 
     fn try_from(raw: pb::ReleaseRequest) -> Result<Self, BadField> {
-        let pb::ReleaseRequest { resource, token, work_stopped } = raw;
+        let pb::ReleaseRequest { resource, token, work_stopped, is_abandoned } = raw;
         let resource = ResourceName::new(&resource)?;
-        Ok(Self { resource, token: FencingToken::from_wire(token)?, work_stopped })
+        Ok(Self { resource, token: FencingToken::from_wire(token)?, work_stopped, is_abandoned })
     }
 }
 
@@ -145,14 +147,16 @@ pub struct CheckedCancel {
     pub request: RequestId,
     /// Whether the client says that its work has stopped.
     pub work_stopped: bool,
+    /// Whether the client says that it gave up its work.
+    pub is_abandoned: bool,
 }
 
 impl TryFrom<pb::CancelRequest> for CheckedCancel {
     type Error = BadField;
 
     fn try_from(raw: pb::CancelRequest) -> Result<Self, BadField> {
-        let pb::CancelRequest { request_id, work_stopped } = raw;
-        Ok(Self { request: RequestId::from_slice(&request_id)?, work_stopped })
+        let pb::CancelRequest { request_id, work_stopped, is_abandoned } = raw;
+        Ok(Self { request: RequestId::from_slice(&request_id)?, work_stopped, is_abandoned })
     }
 }
 

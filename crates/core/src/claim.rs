@@ -20,7 +20,8 @@ pub(crate) struct Claim {
     /// The client's connection. After the claim ends, its remembered request id counts against this
     /// connection.
     pub(crate) connection: ConnectionTag,
-    /// The revision at which the claim's `Acquire` was applied. It is unique, and orders the queue.
+    /// The revision at which the claim entered its phase. It is unique. So it orders a queue by
+    /// arrival, and the leases of a resource by grant.
     pub(crate) age: Revision,
     /// The requested ttl. If an `Acquire` repeats the request id with another ttl, it is refused.
     pub(crate) ttl_requested: LeaseTtl,
@@ -64,6 +65,8 @@ pub(crate) enum Phase {
         wait: WaitLimit,
         /// The revision of the client's last `Acquire` or renewal.
         last_contact: Revision,
+        /// Whether the connection of that request has ended. Grants skip such a claim.
+        is_disconnected: bool,
     },
     /// A lease.
     Held {
@@ -120,6 +123,10 @@ impl Claim {
     /// How long the claim has been in the queue. `None` if it does not wait.
     pub(crate) fn waited_ms(&self, now: LeaseTime) -> Option<u64> {
         if let Phase::Waiting { since, .. } = self.phase { Some(now.since_ms(since)) } else { None }
+    }
+
+    pub(crate) fn is_disconnected(&self) -> bool {
+        matches!(self.phase, Phase::Waiting { is_disconnected: true, .. })
     }
 
     pub(crate) fn is_in_lock_delay(&self) -> bool {

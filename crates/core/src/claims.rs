@@ -150,17 +150,17 @@ impl Claims {
 
     /// Whether the claims of this resource are for slots.
     pub(crate) fn has_slots(&self, resource: &Resource) -> bool {
-        let any = resource.oldest().or_else(|| resource.first_waiter());
+        let any = resource.oldest().or_else(|| Some(resource.waiters().next()?.1));
         any.is_some_and(|handle| self.get(handle).kind().is_slot())
     }
 
-    /// The first waiter, if it can be granted at `now` or is overdue.
+    /// The first connected waiter, if it can be granted at `now` or is overdue.
     pub(crate) fn next_to_serve(&self, resource: &ResourceName, now: LeaseTime) -> Option<Handle> {
         let resource = self.resource(resource.as_str())?;
         if resource.is_held_exclusively() {
             return None;
         }
-        let first = resource.first_waiter()?;
+        let first = resource.first_connected_waiter()?;
         let claim = self.get(first);
         (claim.due() <= now || self.fits(resource, claim.kind())).then_some(first)
     }
@@ -252,11 +252,13 @@ impl Claims {
         Removal { claim, may_grant_next }
     }
 
-    /// Makes a waiting claim a lease of its resource. Its deadline does not change.
-    pub(crate) fn grant(&mut self, handle: Handle, grant: Grant, since: LeaseTime) {
+    /// Makes a waiting claim the newest lease of its resource, with a new `age`. Its deadline does
+    /// not change.
+    pub(crate) fn grant(&mut self, handle: Handle, grant: Grant, since: LeaseTime, age: Revision) {
         let Grant { token, slot } = grant;
+        let age_in_queue = self.get(handle).age;
         self.resize(handle, |claim| {
-            claim.phase = Phase::Held { token, since };
+            (claim.phase, claim.age) = (Phase::Held { token, since }, age);
             if let Some(extra) = &mut claim.extra {
                 extra.slot = slot;
             }
@@ -264,7 +266,7 @@ impl Claims {
         let claim = self.slab.get(handle);
         let resource = self.by_resource.get_mut(claim.resource.as_str());
         let resource = resource.expect("a resource with live claims is indexed");
-        resource.leave(claim.age, claim.caller);
+        resource.leave(age_in_queue, claim.caller);
         resource.add(claim, handle);
         if is_indexed_by_token(resource, claim, handle) {
             self.by_token.insert(&self.slab, handle, &token);
@@ -296,13 +298,23 @@ impl Claims {
         });
     }
 
+    /// Sets or clears the mark of a waiting claim whose client has disconnected.
+    pub(crate) fn set_disconnected(&mut self, handle: Handle, to: bool) {
+        let claim = self.slab.get_mut(handle);
+        if let Phase::Waiting { is_disconnected, .. } = &mut claim.phase {
+            *is_disconnected = to;
+            let resource = self.by_resource.get_mut(claim.resource.as_str());
+            resource.expect("a resource with live claims is indexed").set_connected(claim.age, !to);
+        }
+    }
+
     fn change(&mut self, handle: Handle, change: impl FnOnce(&mut Claim)) {
         let claim = self.slab.get_mut(handle);
-        let before = claim.due();
+        let before = (claim.due(), claim.age);
         change(claim);
-        debug_assert!(before <= claim.due(), "a claim's due time never decreases");
-        if claim.due() != before {
-            self.deadlines.remove(&(before, claim.age));
+        debug_assert!(before.0 <= claim.due(), "a claim's due time never decreases");
+        if (claim.due(), claim.age) != before {
+            self.deadlines.remove(&before);
             self.deadlines.insert((claim.due(), claim.age), handle);
         }
     }

@@ -35,6 +35,8 @@ pub enum Command {
         /// lock-delay. In a forced release, this flag also ends existing lock-delays with this
         /// token.
         work_stopped: bool,
+        /// Whether the holder gave up its work. Only the history depends on it.
+        is_abandoned: bool,
     },
     /// Continues an operator's `Release` after [`Answer::ReleasedPart`].
     ReleaseRest {
@@ -44,7 +46,7 @@ pub enum Command {
         token: FencingToken,
         /// The `work_stopped` flag of the original `Release`.
         work_stopped: bool,
-        /// The revision from [`Answer::ReleasedPart`]. Newer claims are kept, because new readers
+        /// The revision from [`Answer::ReleasedPart`]. Newer leases are kept, because new readers
         /// get the same token while the group exists.
         up_to: Revision,
     },
@@ -68,16 +70,24 @@ pub enum Command {
         connection: ConnectionTag,
         /// Whether the work under the lease has stopped, so that no lock-delay is needed.
         work_stopped: bool,
+        /// Whether the holder gave up its work. Only the history depends on it.
+        is_abandoned: bool,
     },
     /// Ends a claim only if it still waits. A node sends this for a client that has lost its
-    /// permission for the resource, or has disconnected. The node cannot use `Cancel`, because the
-    /// claim may be granted meanwhile.
+    /// permission for the resource. The node cannot use `Cancel`, because the claim may be granted
+    /// meanwhile.
     Withdraw {
         /// The claim's request id.
         request: RequestId,
-        /// After a disconnect: the revision of the claim's last request on that connection. The
-        /// claim stays if its client has renewed or retried it since.
-        silent_after: Option<Revision>,
+    },
+    /// Marks a waiting claim as disconnected. Grants skip it, but it keeps its position until its
+    /// deadline. The client's next renewal or retry clears the mark.
+    Disconnect {
+        /// The claim's request id.
+        request: RequestId,
+        /// The revision of the claim's last request on the closed connection. The command has no
+        /// effect if the client has renewed or retried the claim since.
+        last_request: Revision,
     },
     /// Replaces the note of a claim.
     SetNote {
@@ -125,7 +135,9 @@ impl Command {
             }
             // The command carries both the old and the new settings.
             Self::Configure(_) => 2 * Self::BASE_BYTES,
-            Self::Cancel { .. } | Self::Withdraw { .. } | Self::Pulse => 0,
+            Self::Cancel { .. } | Self::Withdraw { .. } | Self::Disconnect { .. } | Self::Pulse => {
+                0
+            }
         };
         Self::BASE_BYTES + variable
     }
@@ -177,6 +189,11 @@ pub enum Answer {
         /// The live claim that the command ended: `Some(Some(token))` for a lease, `Some(None)` for
         /// a waiting claim, `None` if there was none.
         ended: Option<Option<FencingToken>>,
+    },
+    /// The result of `Disconnect`.
+    Disconnected {
+        /// Whether the command has marked the claim.
+        done: bool,
     },
     /// For `SetNote`: the author lacks the `hold` permission, or does not own the claim.
     Forbidden(ResourceName),

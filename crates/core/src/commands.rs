@@ -13,7 +13,7 @@ use crate::claims::{Grant, Removal};
 use crate::command::{Answer, Author, Renewals};
 use crate::index::Handle;
 use crate::resource::Resource;
-use crate::state::LeaseState;
+use crate::state::{LeaseState, Work};
 
 /// The maximum number of leases, and of lock-delays, that one forced release ends. Ending a million
 /// in one entry would stall the leader. It also limits the events of a revocation.
@@ -28,7 +28,7 @@ impl LeaseState {
         events: &mut Vec<Event>,
     ) -> Result<Answer, Refusal> {
         if let Some(handle) = self.claims.find_by_request(&acquire.request) {
-            return self.acquire_retry(handle, acquire);
+            return self.acquire_retry(handle, acquire, events);
         }
         if let Some(why) = self.ended_ids.end_reason(&acquire.request) {
             return Err(Refusal::Ended { why });
@@ -40,7 +40,9 @@ impl LeaseState {
             None => self.grant_immediately(acquire, events)?,
             Some(resource) => {
                 self.check_kind(acquire, resource)?;
-                if resource.waiting() == 0 && self.claims.fits(resource, acquire.terms.kind) {
+                if resource.first_connected_waiter().is_none()
+                    && self.claims.fits(resource, acquire.terms.kind)
+                {
                     self.grant_immediately(acquire, events)?
                 } else if acquire.wait.is_none() {
                     return Err(self.busy_resource_refusal(acquire, resource));
@@ -66,7 +68,7 @@ impl LeaseState {
 
     /// The refusal for a claim that would have to wait.
     fn busy_resource_refusal(&self, acquire: &Acquire, resource: &Resource) -> Refusal {
-        let oldest = resource.oldest().expect("a claim waits only for a resource that is taken");
+        let oldest = resource.oldest().expect("a free resource has no connected waiter");
         let (claim, name) = (self.claims.get(oldest), acquire.resource.clone());
         match claim.phase {
             Phase::Held { token, since } => {
@@ -93,7 +95,12 @@ impl LeaseState {
     /// Responds to a retried `Acquire` with the current state of the claim. It does not extend the
     /// deadline, because the message may be a delayed copy from a client that is dead by now. It
     /// can only extend the wait, which is counted from the time when the claim joined the queue.
-    fn acquire_retry(&mut self, handle: Handle, acquire: &Acquire) -> Result<Answer, Refusal> {
+    fn acquire_retry(
+        &mut self,
+        handle: Handle,
+        acquire: &Acquire,
+        events: &mut Vec<Event>,
+    ) -> Result<Answer, Refusal> {
         let claim = self.claims.get(handle);
         let terms = claim.terms();
         // Addresses are not compared, because a retry can come through another proxy or interface.
@@ -110,8 +117,23 @@ impl LeaseState {
         if let Some((field, _)) = differs.into_iter().find(|(_, differs)| *differs) {
             return Err(Refusal::RequestReused { field: field.into() });
         }
-        self.claims.record_contact(handle, self.counters.revision, acquire.wait);
+        if self.record_contact(handle, acquire.wait, events) {
+            self.grant_to_waiters(&acquire.resource, events);
+        }
         Ok(Answer::Claim(self.answer(handle)))
+    }
+
+    /// Records a request from the client of a claim. Returns whether the claim was disconnected. If
+    /// so, the caller must serve the claim's queue.
+    fn record_contact(&mut self, handle: Handle, wait: WaitLimit, events: &mut Vec<Event>) -> bool {
+        self.claims.record_contact(handle, self.counters.revision, wait);
+        let was_disconnected = self.claims.get(handle).is_disconnected();
+        if was_disconnected {
+            self.claims.set_disconnected(handle, false);
+            let revision = self.next_revision();
+            events.push(self.event(revision, self.claims.get(handle), EventKind::Reconnected));
+        }
+        was_disconnected
     }
 
     fn grant_immediately(
@@ -123,13 +145,15 @@ impl LeaseState {
         let Grant { token, slot } = self.next_grant(&acquire.resource, acquire.terms.kind);
         let since = self.counters.now;
         let handle = self.add_claim(acquire, Phase::Held { token, since }, slot);
-        self.report_grant(handle, token, None, events);
+        let revision = self.next_revision();
+        events.push(self.grant_event(revision, handle, token, None));
         Ok(handle)
     }
 
     fn join_queue(&mut self, acquire: &Acquire, place: u64, events: &mut Vec<Event>) -> Handle {
         let (since, wait, last_contact) = (self.counters.now, acquire.wait, self.counters.revision);
-        let handle = self.add_claim(acquire, Phase::Waiting { since, wait, last_contact }, None);
+        let phase = Phase::Waiting { since, wait, last_contact, is_disconnected: false };
+        let handle = self.add_claim(acquire, phase, None);
         let claim = self.claims.get(handle);
         // The event reuses the command's revision, because joining the queue is the command's
         // direct effect.
@@ -230,7 +254,12 @@ impl LeaseState {
     /// Sets the deadlines of live claims to one ttl from now, except those of revoked leases.
     /// Responds with the current state of each claim, because the client may have missed an earlier
     /// response or event.
-    pub(crate) fn renew(&mut self, renew: &Renew, counted: &mut Renewals) -> Answer {
+    pub(crate) fn renew(
+        &mut self,
+        renew: &Renew,
+        counted: &mut Renewals,
+        events: &mut Vec<Event>,
+    ) -> Answer {
         let Renew { tokens, requests, caller } = renew;
         let mut answers = Vec::with_capacity(tokens.len() + requests.len());
         for &token in tokens {
@@ -251,7 +280,7 @@ impl LeaseState {
                 && self.claims.get(handle).token().is_none()
                 && *caller != Caller::NODE
             {
-                self.claims.record_contact(handle, self.counters.revision, WaitLimit::NONE);
+                self.record_contact(handle, WaitLimit::NONE, events);
             }
             answers.push(handle.map(|handle| self.renew_claim(handle, counted)));
         }
@@ -309,7 +338,7 @@ impl LeaseState {
         resource: &ResourceName,
         token: FencingToken,
         caller: Option<Caller>,
-        work_stopped: bool,
+        work: Work,
         events: &mut Vec<Event>,
     ) -> Result<Answer, Refusal> {
         let Some(handle) = self.claims.find_by_token(token) else {
@@ -323,9 +352,9 @@ impl LeaseState {
         }
         self.check_resource(resource, token, handle)?;
         if caller.is_none() {
-            return Ok(self.end_leases(token, work_stopped, self.counters.revision, events));
+            return Ok(self.end_leases(token, work.has_stopped, self.counters.revision, events));
         }
-        let removed = self.end(handle, EndReason::Released, work_stopped, events);
+        let removed = self.end(handle, EndReason::Released, work, events);
         self.grant_next_after(&removed, events);
         Ok(Answer::Released { was_held: true })
     }
@@ -398,7 +427,8 @@ impl LeaseState {
         events: &mut Vec<Event>,
     ) -> Result<Answer, Refusal> {
         let up_to = self.counters.revision;
-        Ok(match self.release(resource, token, None, true, events)? {
+        let work = Work { has_stopped: true, ..Work::default() };
+        Ok(match self.release(resource, token, None, work, events)? {
             Answer::Released { was_held } => {
                 self.end_lock_delays(resource, token, up_to, was_held, events)
             }
@@ -424,7 +454,7 @@ impl LeaseState {
         }
     }
 
-    /// Ends the oldest leases with this token, except those claimed after `up_to`.
+    /// Ends the oldest leases with this token, except those granted after `up_to`.
     #[cold]
     fn end_leases(
         &mut self,
@@ -434,13 +464,14 @@ impl LeaseState {
         events: &mut Vec<Event>,
     ) -> Answer {
         let (mut ends, mut last) = (0, None);
+        let work = Work { has_stopped: work_stopped, ..Work::default() };
         while let Some(handle) = self.claims.find_by_token(token)
             && self.claims.get(handle).age <= up_to
         {
             if ends == FORCED_ENDS_MAX {
                 return Answer::ReleasedPart { up_to };
             }
-            last = Some(self.end(handle, EndReason::Forced, work_stopped, events));
+            last = Some(self.end(handle, EndReason::Forced, work, events));
             ends += 1;
         }
         if let Some(removed) = &last {
@@ -481,36 +512,51 @@ impl LeaseState {
         &mut self,
         request: &RequestId,
         sender: (Caller, ConnectionTag),
-        work_stopped: bool,
+        work: Work,
         events: &mut Vec<Event>,
     ) -> Answer {
         let Some(handle) = self.claims.find_by_request(request) else {
             self.remember(*request, EndReason::Cancelled, sender, false);
             return Answer::Cancelled { ended: None };
         };
-        let removed = self.end(handle, EndReason::Cancelled, work_stopped, events);
+        let removed = self.end(handle, EndReason::Cancelled, work, events);
         self.grant_next_after(&removed, events);
         Answer::Cancelled { ended: Some(removed.claim.token()) }
     }
 
-    pub(crate) fn withdraw(
+    pub(crate) fn withdraw(&mut self, request: &RequestId, events: &mut Vec<Event>) -> Answer {
+        let waits = |handle: &Handle| self.claims.get(*handle).token().is_none();
+        let Some(handle) = self.claims.find_by_request(request).filter(waits) else {
+            return Answer::Cancelled { ended: None };
+        };
+        let removed = self.end(handle, EndReason::Cancelled, Work::default(), events);
+        self.grant_next_after(&removed, events);
+        Answer::Cancelled { ended: Some(None) }
+    }
+
+    /// Marks a waiting claim as disconnected, and grants the claims that it has blocked. A lease is
+    /// never taken back, because its grant may have been pushed over another connection.
+    pub(crate) fn disconnect(
         &mut self,
         request: &RequestId,
-        silent_after: Option<Revision>,
+        last_request: Revision,
         events: &mut Vec<Event>,
     ) -> Answer {
         let is_target = |handle: &Handle| match self.claims.get(*handle).phase {
-            Phase::Waiting { last_contact, .. } => silent_after.is_none_or(|it| last_contact <= it),
+            Phase::Waiting { last_contact, is_disconnected, .. } => {
+                !is_disconnected && last_contact <= last_request
+            }
             Phase::Held { .. } | Phase::InLockDelay { .. } => false,
         };
         let Some(handle) = self.claims.find_by_request(request).filter(is_target) else {
-            return Answer::Cancelled { ended: None };
+            return Answer::Disconnected { done: false };
         };
-        // A disconnect is reported as an expiry, so that a live client requeues automatically.
-        let why = if silent_after.is_some() { EndReason::Expired } else { EndReason::Cancelled };
-        let removed = self.end(handle, why, false, events);
-        self.grant_next_after(&removed, events);
-        Answer::Cancelled { ended: Some(None) }
+        self.claims.set_disconnected(handle, true);
+        // The event has the command's revision, because it is the command's direct effect.
+        let (revision, claim) = (self.counters.revision, self.claims.get(handle));
+        events.push(self.event(revision, claim, EventKind::Disconnected));
+        self.grant_to_waiters(&claim.resource.clone(), events);
+        Answer::Disconnected { done: true }
     }
 
     pub(crate) fn grant_next_after(&mut self, removed: &Removal, events: &mut Vec<Event>) {
@@ -574,6 +620,7 @@ impl LeaseState {
             proof: None,
             is_foreign: false,
             is_revoked: self.claims.is_revoked(claim),
+            is_disconnected: claim.is_disconnected(),
         }
     }
 }

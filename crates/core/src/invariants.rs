@@ -25,7 +25,7 @@ pub(crate) const I3: &str = "I3 the indexes mirror the claims";
 pub(crate) const I4: &str = "I4 one request id is granted at most once while it is remembered";
 pub(crate) const I5: &str = "I5 same log prefix, same snapshot bytes";
 pub(crate) const I6: &str = "I6 no two leases exclude each other";
-pub(crate) const I7: &str = "I7 FIFO among live waiters";
+pub(crate) const I7: &str = "I7 FIFO among connected waiters";
 
 impl LeaseState {
     /// The names of the invariants that do not hold. Empty for every state that `apply` or
@@ -141,6 +141,8 @@ impl LeaseState {
             && resource
                 .slot_indexes_match(&slots.filter_map(|it| Some((get(it).slot()?, it))).collect())
             && resource.waiter_counts_match(callers)
+            && resource.first_connected_waiter()
+                == resource.waiters().map(|it| it.1).find(|handle| !get(*handle).is_disconnected())
             && resource.waiters().all(|(age, handle)| {
                 let claim = get(handle);
                 matches!(claim.phase, Phase::Waiting { .. })
@@ -193,18 +195,19 @@ impl LeaseState {
         })
     }
 
-    /// In every queue the holders are older than the waiters, and the waiters are in order of age.
-    /// The first waiter must not be grantable.
+    /// The waiters of a resource are in order of arrival, and its leases are in order of their
+    /// grants. The first connected waiter must not be grantable.
     fn queues_are_in_order_of_age(&self) -> bool {
         let now = self.counters.now;
         self.claims.by_resource.iter().all(|(name, resource)| {
-            let leases = resource.leases().map(|handle| self.claims.get(handle).age);
-            let ages = leases.chain(resource.waiters().map(|(age, _)| age));
+            let leases = || resource.leases().map(|handle| self.claims.get(handle));
             let next =
                 self.claims.next_to_serve(name, now).map(|handle| self.claims.get(handle).due());
-            ages.is_sorted_by(|a, b| a < b)
+            resource.waiters().map(|(age, _)| age).is_sorted_by(|a, b| a < b)
+                && leases().is_sorted_by(|a, b| a.age < b.age && a.token() <= b.token())
                 && next.is_none_or(|due| due <= now)
-                && resource.oldest().is_some()
+                && !resource.is_idle()
+                && (resource.oldest().is_some() || resource.first_connected_waiter().is_none())
         })
     }
 }
@@ -260,7 +263,13 @@ mod tests {
         let caller = Caller::NODE;
         let gone = [5, 6].map(|number| {
             let request = id(number);
-            Command::Cancel { request, caller, work_stopped: false, connection: Default::default() }
+            Command::Cancel {
+                request,
+                caller,
+                work_stopped: false,
+                connection: Default::default(),
+                is_abandoned: false,
+            }
         });
         state.apply(LeaseTime(100), &gone);
         state.apply(LeaseTime(200), &[acquire(3, "left"), acquire(4, "right")]);
@@ -341,7 +350,9 @@ mod tests {
             }),
             (I1, "a wait that is over", |state| {
                 let (since, wait) = (LeaseTime(0), WaitLimit::from_ms(200).expect("a wait"));
-                claim(state, 2).phase = Phase::Waiting { since, wait, last_contact: Revision(1) };
+                let (last_contact, is_disconnected) = (Revision(1), false);
+                claim(state, 2).phase =
+                    Phase::Waiting { since, wait, last_contact, is_disconnected };
             }),
             (I1, "an expiry cursor in the future", |state| {
                 state.counters.expiry_cursor = Some((LeaseTime(201), Revision(1)));
@@ -392,12 +403,12 @@ mod tests {
             (I3, "a waiter in another queue", |state| {
                 let (age, handle) = (age(state, 3), handle(state, 3));
                 resource(state, "left").leave(age, caller(3));
-                resource(state, "right").join(age, handle, caller(3));
+                resource(state, "right").join(age, handle, caller(3), true);
             }),
             (I3, "a waiter under another age", |state| {
                 let (age, handle) = (age(state, 3), handle(state, 3));
                 resource(state, "left").leave(age, caller(3));
-                resource(state, "left").join(Revision(age.0 + 1), handle, caller(3));
+                resource(state, "left").join(Revision(age.0 + 1), handle, caller(3), true);
             }),
             (I3, "a holder that waits for what it holds", |state| {
                 let (first, last) = (age(state, 2), age(state, 3));
@@ -405,8 +416,8 @@ mod tests {
                 resource(state, "left").leave(first, caller(2));
                 resource(state, "left").leave(last, caller(3));
                 claim(state, 1).age = last;
-                resource(state, "left").join(first, waiter, caller(2));
-                resource(state, "left").join(last, holder, caller(1));
+                resource(state, "left").join(first, waiter, caller(2), true);
+                resource(state, "left").join(last, holder, caller(1), true);
             }),
             (I3, "a caller whose claims are not counted", |state| {
                 state.claims.by_caller.remove(&caller(4));
@@ -484,11 +495,13 @@ mod tests {
             (I7, "a free resource that is waited for", |state| {
                 resource(state, "left").lease = None;
             }),
-            (I7, "a holder that is newer than a waiter", |state| {
-                claim(state, 1).age = Revision(state.counters.revision.0);
+            (I7, "leases that are not in order of their tokens", |state| {
+                let (token, since) = (token(state, 1), LeaseTime(0));
+                claim(state, 10).phase = Phase::Held { token, since };
             }),
-            (I7, "a holder with the age of a waiter", |state| {
-                claim(state, 1).age = age(state, 2);
+            (I3, "a connected waiter that its queue skips", |state| {
+                let age = age(state, 2);
+                resource(state, "left").set_connected(age, false);
             }),
         ];
         for (invariant, what, break_it) in breaks {

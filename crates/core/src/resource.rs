@@ -6,7 +6,7 @@ use alloc::collections::BTreeMap;
 use leasehold_types::{Caller, LeaseKind, LeaseTime, Revision};
 
 use crate::claim::{Claim, Phase};
-use crate::index::{CallerCounts, Handle, Queue, Slots};
+use crate::index::{CallerCounts, ClaimSlab, Handle, Queue, Slots};
 
 /// The sort key of a claim in its resource: the end of its lock-delay (0 if none), then its age.
 pub(crate) type Position = (LeaseTime, Revision);
@@ -14,8 +14,7 @@ pub(crate) type Position = (LeaseTime, Revision);
 /// A resource with live claims. An idle resource has no entry and costs nothing.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Resource {
-    /// The oldest lease. `None` if the resource is only in lock-delay. During `apply`, it is also
-    /// `None` between the end of a lease and the next grant.
+    /// The lease that was granted first, which has the smallest token.
     pub(crate) lease: Option<Handle>,
     /// Boxed, because most resources have one exclusive lease and no waiters.
     contention: Option<Box<Contention>>,
@@ -55,8 +54,14 @@ impl Resource {
         self.contention.iter().flat_map(|contention| contention.queue.iter())
     }
 
-    pub(crate) fn first_waiter(&self) -> Option<Handle> {
-        self.contention.as_ref()?.queue.first()
+    pub(crate) fn first_connected_waiter(&self) -> Option<Handle> {
+        self.contention.as_ref()?.queue.first_connected()
+    }
+
+    pub(crate) fn set_connected(&mut self, age: Revision, is_connected: bool) {
+        if let Some(contention) = &mut self.contention {
+            contention.queue.set_connected(age, is_connected);
+        }
     }
 
     /// Position of a waiting claim in the queue; 1 is next.
@@ -83,15 +88,25 @@ impl Resource {
         self.holders().into_iter().flat_map(|holders| holders.in_lock_delay.values().copied())
     }
 
-    /// The oldest lease, and the other claims from this position on.
-    pub(crate) fn claims_from(&self, start: Position) -> impl Iterator<Item = Handle> {
+    /// The claims from this position on. Leases and waiters are merged
+    /// by age. So a grant moves a claim to a later position, and paging cannot miss it.
+    pub(crate) fn claims_from<'a>(
+        &'a self,
+        start: Position,
+        slab: &'a ClaimSlab,
+    ) -> impl Iterator<Item = Handle> {
         let age = if start.0 == LeaseTime(0) { start.1 } else { Revision(u64::MAX) };
-        let leases = self.holders().into_iter().flat_map(move |it| it.leases.range(age..));
-        let waiters =
-            self.contention.iter().flat_map(move |contention| contention.queue.since(age));
+        let oldest = self.lease.map(|handle| (slab.get(handle).age, handle));
+        let others = self.holders().into_iter().flat_map(move |it| it.leases.range(age..));
+        let leases = oldest.into_iter().chain(others.map(|(age, handle)| (*age, *handle)));
+        let mut leases = leases.filter(move |it| it.0 >= age).peekable();
+        let mut waiters = self.contention.iter().flat_map(move |it| it.queue.since(age)).peekable();
+        let live = core::iter::from_fn(move || {
+            let is_older = |lease: &(Revision, _)| waiters.peek().is_none_or(|it| lease.0 < it.0);
+            leases.next_if(is_older).or_else(|| waiters.next())
+        });
         let delays = self.holders().into_iter().flat_map(move |it| it.in_lock_delay.range(start..));
-        let live = leases.map(|it| *it.1).chain(waiters.map(|it| it.1));
-        self.lease.into_iter().chain(live).chain(delays.map(|it| *it.1))
+        live.map(|it| it.1).chain(delays.map(|it| *it.1))
     }
 
     /// Number of leases and of claims in their lock-delay.
@@ -149,7 +164,9 @@ impl Resource {
     pub(crate) fn add(&mut self, claim: &Claim, handle: Handle) {
         let age = claim.age;
         match claim.phase {
-            Phase::Waiting { .. } => self.join(age, handle, claim.caller),
+            Phase::Waiting { is_disconnected, .. } => {
+                self.join(age, handle, claim.caller, !is_disconnected);
+            }
             Phase::Held { .. } if claim.kind() == LeaseKind::Exclusive => self.lease = Some(handle),
             Phase::Held { .. } if self.lease.is_some() => {
                 self.register_holder(claim, handle).leases.insert(age, handle);
@@ -202,9 +219,15 @@ impl Resource {
         }
     }
 
-    pub(crate) fn join(&mut self, age: Revision, handle: Handle, caller: Caller) {
+    pub(crate) fn join(
+        &mut self,
+        age: Revision,
+        handle: Handle,
+        caller: Caller,
+        is_connected: bool,
+    ) {
         let contention = self.contention.get_or_insert_default();
-        contention.queue.push(age, handle);
+        contention.queue.push(age, handle, is_connected);
         contention.waiting_by_caller.add(caller);
     }
 

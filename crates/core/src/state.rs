@@ -47,6 +47,13 @@ pub(crate) struct Counters {
     pub(crate) grace_period_end: LeaseTime,
 }
 
+/// What is known about the work under a lease that ends. The default is that nothing is known.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Work {
+    pub(crate) has_stopped: bool,
+    pub(crate) is_abandoned: bool,
+}
+
 impl LeaseState {
     /// The state of a new cluster.
     ///
@@ -100,9 +107,10 @@ impl LeaseState {
     /// 2. The renewals of the batch are applied, even for claims past their deadline. That is safe,
     ///    because a resource is not granted again until its lease has been removed. So a batch that
     ///    took long to commit does not end the claims that it renews.
-    /// 3. Overdue claims end, in order of (due time, age). Only then does each freed resource go to
-    ///    its first waiters, because an overdue waiter must not get it. If more than
-    ///    [`Settings::ends_per_entry`] claims are overdue, the others are left to the next entry.
+    /// 3. Overdue claims end, in order of (due time, age). Only then are the freed resources granted,
+    ///    and those whose waiters step 2 has reconnected, because an overdue waiter must not get a
+    ///    lease. If more than [`Settings::ends_per_entry`] claims are overdue, the others are left
+    ///    to the next entry.
     /// 4. The other commands are applied in order. A resource that a command frees goes to its next
     ///    waiter immediately. If a command affects an overdue claim that step 3 deferred, the claim
     ///    expires first.
@@ -124,11 +132,13 @@ impl LeaseState {
             Command::Renew(renew) => Some(renew),
             _ => None,
         });
-        let mut counted = Renewals::default();
-        let renewed: Vec<_> = renewals.map(|it| self.apply_renewal(it, &mut counted)).collect();
-        let mut renewed = renewed.into_iter();
-        let mut events = Vec::with_capacity(batch.len() - renewed.len());
-        self.expire_overdue(&mut events);
+        let (mut counted, mut events) = (Renewals::default(), Vec::new());
+        let renewed = renewals.map(|it| self.apply_renewal(it, &mut counted, &mut events));
+        let mut renewed = renewed.collect::<Vec<_>>().into_iter();
+        events.reserve(batch.len() - renewed.len());
+        // The only events of renewals are reconnections.
+        let reconnected = events.iter().map(|event| event.resource.clone()).collect();
+        self.expire_overdue(reconnected, &mut events);
         let others = |command: &Command| match command {
             Command::Renew(_) => renewed.next().expect("one outcome for each renewal"),
             other => self.execute(other, &mut events),
@@ -138,15 +148,15 @@ impl LeaseState {
     }
 
     /// Whether a counter could overflow if this many commands are applied at `at`. Every command
-    /// takes a revision. Every claim, live or new, takes at most one token and four revisions: for
-    /// its grant, its revocation, its end and the end of its lock-delay. At most three of these
-    /// events happen in one batch.
+    /// takes a revision. Every claim, live or new, takes at most one token and five revisions: for
+    /// its reconnection, its grant, its revocation, its end and the end of its lock-delay. At most
+    /// four of these events happen in one batch. A further reconnection needs a command of its own.
     fn is_exhausted_by(&self, at: LeaseTime, commands: usize) -> bool {
         let (commands, claims) = (commands as u64, (self.claims.len() + commands) as u64);
         let Counters { revision, next_token, .. } = self.counters;
         at > NOW_MAX
             || next_token.get().checked_add(claims).is_none()
-            || revision.0.checked_add(commands + 3 * claims).is_none()
+            || revision.0.checked_add(commands + 4 * claims).is_none()
     }
 
     fn forget_ended(&mut self) {
@@ -155,8 +165,9 @@ impl LeaseState {
         }
     }
 
-    fn expire_overdue(&mut self, events: &mut Vec<Event>) {
-        let (mut freed, mut ends, mut last) = (Vec::new(), 0, None);
+    /// Ends the overdue claims. Then serves the queues of `to_serve` and of the freed resources.
+    fn expire_overdue(&mut self, mut to_serve: Vec<ResourceName>, events: &mut Vec<Event>) {
+        let (mut ends, mut last) = (0, None);
         self.counters.expiry_cursor = None;
         while let Some((due, handle)) = self.claims.first_due()
             && due <= self.counters.now
@@ -168,10 +179,10 @@ impl LeaseState {
             let Removal { claim, may_grant_next } = self.expire(handle, events);
             (ends, last) = (ends + 1, Some((due, claim.age)));
             if may_grant_next {
-                freed.push(claim.resource);
+                to_serve.push(claim.resource);
             }
         }
-        for resource in &freed {
+        for resource in &to_serve {
             self.grant_to_waiters(resource, events);
         }
     }
@@ -185,7 +196,8 @@ impl LeaseState {
         let named = match command {
             Command::Acquire(acquire) => self.claims.find_by_request(&acquire.request),
             Command::Cancel { request, .. }
-            | Command::Withdraw { request, .. }
+            | Command::Withdraw { request }
+            | Command::Disconnect { request, .. }
             | Command::SetNote { request, .. } => self.claims.find_by_request(request),
             Command::Release { token, .. }
             | Command::ReleaseRest { token, .. }
@@ -209,9 +221,14 @@ impl LeaseState {
         }
     }
 
-    fn apply_renewal(&mut self, renew: &Renew, counted: &mut Renewals) -> Outcome {
+    fn apply_renewal(
+        &mut self,
+        renew: &Renew,
+        counted: &mut Renewals,
+        events: &mut Vec<Event>,
+    ) -> Outcome {
         self.next_revision();
-        let answer = self.renew(renew, counted);
+        let answer = self.renew(renew, counted, events);
         self.outcome(Ok(answer))
     }
 
@@ -220,21 +237,24 @@ impl LeaseState {
         self.next_revision();
         let answer = match command {
             Command::Acquire(acquire) => self.acquire(acquire, events),
-            Command::Release { resource, token, caller: None, work_stopped: true } => {
+            Command::Release { resource, token, caller: None, work_stopped: true, .. } => {
                 self.force_open(resource, *token, events)
             }
-            Command::Release { resource, token, caller, work_stopped } => {
-                self.release(resource, *token, *caller, *work_stopped, events)
+            Command::Release { resource, token, caller, work_stopped, is_abandoned } => {
+                let work = Work { has_stopped: *work_stopped, is_abandoned: *is_abandoned };
+                self.release(resource, *token, *caller, work, events)
             }
             Command::ReleaseRest { resource, token, work_stopped, up_to } => {
                 Ok(self.continue_forced_release(resource, *token, *work_stopped, *up_to, events))
             }
             Command::Revoke { resource, token } => self.revoke(resource, *token, events),
-            Command::Cancel { request, caller, connection, work_stopped } => {
-                Ok(self.cancel(request, (*caller, *connection), *work_stopped, events))
+            Command::Cancel { request, caller, connection, work_stopped, is_abandoned } => {
+                let work = Work { has_stopped: *work_stopped, is_abandoned: *is_abandoned };
+                Ok(self.cancel(request, (*caller, *connection), work, events))
             }
-            Command::Withdraw { request, silent_after } => {
-                Ok(self.withdraw(request, *silent_after, events))
+            Command::Withdraw { request } => Ok(self.withdraw(request, events)),
+            Command::Disconnect { request, last_request } => {
+                Ok(self.disconnect(request, *last_request, events))
             }
             Command::SetNote { request, note, sequence, author } => {
                 self.set_note(request, note, *sequence, author.as_ref(), events)
@@ -268,7 +288,7 @@ impl LeaseState {
             return self.claims.remove(handle);
         }
         let why = claim.expiry_reason();
-        self.end(handle, why, false, events)
+        self.end(handle, why, Work::default(), events)
     }
 
     /// Ends a claim. If it was a lease, its lock-delay begins, unless the holder says that the work
@@ -277,11 +297,14 @@ impl LeaseState {
         &mut self,
         handle: Handle,
         why: EndReason,
-        work_stopped: bool,
+        work: Work,
         events: &mut Vec<Event>,
     ) -> Removal {
-        let lock_delay_ms =
-            if work_stopped { 0 } else { self.claims.get(handle).lock_delay_ms(self.counters.now) };
+        let lock_delay_ms = if work.has_stopped {
+            0
+        } else {
+            self.claims.get(handle).lock_delay_ms(self.counters.now)
+        };
         // Read the principal first, because it is dropped with the caller's last claim.
         let principal = (lock_delay_ms > 0).then(|| self.claims.principal(handle));
         let was_revoked = self.claims.is_revoked(self.claims.get(handle));
@@ -300,6 +323,7 @@ impl LeaseState {
                 ttl_ms: ttl_ms as u32,
                 lock_delay_ms: lock_delay_ms as u32,
                 was_revoked,
+                was_abandoned: work.is_abandoned,
             };
         }
         events.push(event);
@@ -327,8 +351,8 @@ impl LeaseState {
         self.ended_ids.remember(ended, self.settings.ended_memory_max);
     }
 
-    /// Grants a resource to its waiters in FIFO order, until a waiter conflicts with the current
-    /// holders. Overdue waiters expire instead.
+    /// Grants a resource to its connected waiters in FIFO order, until a waiter conflicts with the
+    /// current holders. Overdue waiters expire instead.
     pub(crate) fn grant_to_waiters(&mut self, resource: &ResourceName, events: &mut Vec<Event>) {
         while let Some(handle) = self.claims.next_to_serve(resource, self.counters.now) {
             let claim = self.claims.get(handle);
@@ -338,8 +362,9 @@ impl LeaseState {
             }
             let (kind, waited_ms) = (claim.kind(), claim.waited_ms(self.counters.now));
             let grant = self.next_grant(resource, kind);
-            self.claims.grant(handle, grant, self.counters.now);
-            self.report_grant(handle, grant.token, waited_ms, events);
+            let revision = self.next_revision();
+            self.claims.grant(handle, grant, self.counters.now, revision);
+            events.push(self.grant_event(revision, handle, grant.token, waited_ms));
             if kind == LeaseKind::Exclusive {
                 return;
             }
@@ -361,18 +386,17 @@ impl LeaseState {
     }
 
     #[inline(always)]
-    pub(crate) fn report_grant(
-        &mut self,
+    pub(crate) fn grant_event(
+        &self,
+        revision: Revision,
         handle: Handle,
         token: FencingToken,
         waited_ms: Option<u64>,
-        events: &mut Vec<Event>,
-    ) {
-        let revision = self.next_revision();
+    ) -> Event {
         let claim = self.claims.get(handle);
         let kind = EventKind::Granted { token, ttl: claim.ttl, deadline: claim.deadline };
         let details = EventDetails { lasted_ms: waited_ms, ..EventDetails::default() };
-        events.push(Event { details, ..self.event(revision, claim, kind) });
+        Event { details, ..self.event(revision, claim, kind) }
     }
 
     #[inline(always)]

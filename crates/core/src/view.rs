@@ -26,7 +26,7 @@ type Cursor = (ResourceName, Position);
 pub struct ResourceView {
     /// The resource.
     pub resource: ResourceName,
-    /// The oldest lease. `None` if nobody holds the resource, because it is in lock-delay.
+    /// The oldest lease. `None` if the resource is in lock-delay, or has only disconnected waiters.
     pub lease: Option<LeaseView>,
     /// The owner of `lease`, or else of the lock-delay that ends first.
     pub principal: PrincipalName,
@@ -137,7 +137,8 @@ impl LeaseState {
             || self.counters.now < self.counters.grace_period_end
     }
 
-    /// The current state of a resource, or of a slot such as `jobs/pool#3`; `None` if it is free.
+    /// The current state of a resource, or of a slot such as `jobs/pool#3`. `None` if it has no
+    /// claims.
     pub fn get(&self, name: &str) -> Option<ResourceView> {
         match self.claims.by_resource.get_key_value(name) {
             Some((name, resource)) => Some(self.view(name, resource)),
@@ -214,6 +215,7 @@ impl LeaseState {
     /// Lists at most `limit` claims of one principal, or of anonymous clients, whose resources
     /// start with `prefix`. Each item describes a single claim. Also returns the cursor of the next
     /// page. A page can be short or empty, because one call visits only a limited number of claims.
+    /// A claim that is granted or ends between two pages can appear in both.
     pub fn list_claims(
         &self,
         prefix: &str,
@@ -226,7 +228,7 @@ impl LeaseState {
         let (mut found, mut visits) = (Vec::new(), 0);
         for (name, resource) in resources.take_while(|it| it.0.as_str().starts_with(prefix)) {
             let start = start.filter(|it| it.0 == *name).map(|it| it.1).unwrap_or_default();
-            for handle in resource.claims_from(start) {
+            for handle in resource.claims_from(start, &self.claims.slab) {
                 let claim = self.claims.get(handle);
                 let position =
                     (claim.lock_delay_token().map_or(LeaseTime(0), |_| claim.due()), claim.age);
@@ -234,7 +236,7 @@ impl LeaseState {
                     return (found, Some((name.clone(), position)));
                 }
                 visits += 1;
-                if position >= start && Some(claim.caller).filter(|it| it.is_principal()) == owner {
+                if Some(claim.caller).filter(|it| it.is_principal()) == owner {
                     let mut claims = self.claims_by_phase([handle]);
                     let (lease, principal) = (claims.others.pop(), self.claims.principal(handle));
                     found.push((

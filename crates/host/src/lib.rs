@@ -32,7 +32,7 @@ mod tls;
 pub use accept::call::{CallInfo, HeldBytes, STREAM_BYTES};
 pub use accept::http::{HttpHandler, serve_http};
 pub use accept::routes::{Answer, Routes};
-pub use accept::serve::{Gateway, Incoming, PortOptions, PortStatus, serve};
+pub use accept::serve::{Gateway, Incoming, PortOptions, PortStatus, serve, timeout_of};
 pub use accept::source::Remote;
 pub use accept::window::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
 pub use accept::work::requeue;

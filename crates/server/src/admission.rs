@@ -52,9 +52,6 @@ pub(crate) struct Admission {
     sessions: Pool,
     watches: Quota,
     waiting_calls: Quota,
-    /// Limits the pending withdrawals. At the limit, the waiting claim of a disconnected client
-    /// stays queued until it expires.
-    pub(crate) withdrawals: Quota,
     /// Limits the subscriptions to claim events. At the limit, a session continues, but does not
     /// push the events of further claims.
     pub(crate) subscriptions: Quota,
@@ -74,7 +71,6 @@ impl Admission {
             sessions: Pool::new(limits.sessions_max(), per_client),
             watches: Quota::new(limits.watches_max(), per_client),
             waiting_calls: Quota::new(limits.waiting_calls_max(), per_client),
-            withdrawals: Quota::new(limits.waiting_calls_max(), limits.waiting_calls_max()),
             subscriptions: Quota::new(limits.subscriptions_max(), limits.subscriptions_max()),
             read_turns: FairSemaphore::new(CONCURRENT_READS, READS_WAITING),
             large_answer_turns: FairSemaphore::new(CONCURRENT_LARGE_RESPONSES, READS_WAITING),

@@ -1,46 +1,95 @@
-//! Ends the waiting claims of clients that have disconnected. Otherwise a dead process would get
+//! Marks the waiting claims of clients that have disconnected. Otherwise a dead process would get
 //! the lease, and block the resource for its ttl and its lock-delay.
 //!
 //! The node cannot know whether the client has died or moved to another node. So the state machine
-//! decides: the claim ends only if it still waits, and if its last request came on the closed
-//! connection. The claim is kept if a request was still in flight at the disconnect, because that
-//! request can be applied after its own retry on a new connection. Such a claim expires after its
-//! ttl, as it does if the withdrawal fails.
+//! decides: it marks the claim only if the claim's last request came on the closed connection. The
+//! mark can still be wrong, because a request can be applied after its own retry on a new
+//! connection. The client then gets the event of the mark, and clears the mark with a request.
 
 use std::time::Duration;
 
-use leasehold_core::Command;
+use leasehold_core::{Answer, Command, Outcome};
 use leasehold_host::CallInfo;
-use leasehold_types::{RequestId, Revision};
+use leasehold_limits::{NodeLimits, Quota};
+use leasehold_raft::Node;
+use leasehold_types::{RequestId, Revision, Standing};
+use tokio_util::sync::CancellationToken;
 
-use crate::pipeline::Pipeline;
-
-/// The time that a live client needs to reconnect to another node on a fast network.
-const RECONNECT: Duration = Duration::from_secs(2);
+/// The time that a live client needs to send its next poll to another node on a fast network.
+const NEXT_POLL: Duration = Duration::from_secs(2);
 /// Number of round trips and fsyncs needed for a new connection and its first request.
-const LATENCIES_PER_RECONNECT: u32 = 8;
+const LATENCIES_PER_POLL: u32 = 8;
+/// The backoff after a mark could not be committed, for example during an election.
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
 /// A waiting claim, and the revision of its last applied request on a connection.
 pub(crate) type Waiter = (RequestId, Revision);
 
-/// Withdraws a claim of the closed `call`, after the client has had time to reconnect.
-pub(crate) fn withdraw_later(pipeline: &Pipeline, call: &CallInfo, (request, revision): Waiter) {
-    if call.is_evicted() {
-        return;
+/// The waiting claims in the outcome of a request.
+pub(crate) fn waiters_in(outcome: &Outcome) -> impl Iterator<Item = Waiter> {
+    let (one, renewed) = match &outcome.answer {
+        Answer::Claim(claim) => (Some(claim), &[][..]),
+        Answer::Renewed(items) => (None, &items[..]),
+        _ => (None, &[][..]),
+    };
+    let claims = one.into_iter().chain(renewed.iter().flatten());
+    let waiting = claims.filter(|claim| matches!(claim.standing, Standing::Waiting { .. }));
+    waiting.map(|claim| (claim.request, outcome.revision))
+}
+
+/// How long the node waits for the next poll, after a poll has reached its deadline.
+pub(crate) fn time_for_next_poll(node: &Node) -> Duration {
+    let latencies = node.latencies();
+    let slowest = latencies.round_trips.into_values().flatten().fold(latencies.sync, Ord::max);
+    NEXT_POLL + slowest * LATENCIES_PER_POLL
+}
+
+/// Proposes the marks of disconnected claims.
+pub(crate) struct Disconnects {
+    node: Node,
+    stopping: CancellationToken,
+    /// Limits the pending marks. At the limit, the waiting claim of a disconnected client is not
+    /// marked, and can be granted until it expires.
+    pending: Quota,
+}
+
+impl Disconnects {
+    pub(crate) fn new(node: Node, stopping: CancellationToken, limits: &NodeLimits) -> Self {
+        let pending = Quota::new(limits.waiting_calls_max(), limits.waiting_calls_max());
+        Self { node, stopping, pending }
     }
-    let (node, stopping, source) = (pipeline.node.clone(), pipeline.stopping.clone(), call.source);
-    let Ok(permit) = pipeline.admission.withdrawals.take(source.caller, false, 1) else { return };
-    pipeline.node.runtime().spawn(Box::pin(async move {
-        let _permit = permit;
-        let latencies = node.latencies();
-        let slowest = latencies.round_trips.into_values().flatten().fold(latencies.sync, Ord::max);
-        let pause = node.runtime().sleep(RECONNECT + slowest * LATENCIES_PER_RECONNECT);
-        if stopping.run_until_cancelled(pause).await.is_none() {
+
+    /// Marks a claim of the closed `call` as disconnected, in the background.
+    pub(crate) fn mark(&self, call: &CallInfo, waiter: Waiter) {
+        self.mark_when(call, std::future::ready(Some(waiter)));
+    }
+
+    /// Like [`Self::mark`], as soon as `waiter` yields the claim. The claims of an evicted call are
+    /// not marked, because otherwise a flood of connections could make the queue skip live clients.
+    pub(crate) fn mark_when(
+        &self,
+        call: &CallInfo,
+        waiter: impl Future<Output = Option<Waiter>> + Send + 'static,
+    ) {
+        if call.is_evicted() {
             return;
         }
-        let withdraw = Command::Withdraw { request, silent_after: Some(revision) };
-        if let Err(fault) = async { node.propose(source, withdraw)?.await }.await {
-            tracing::debug!(%fault, "the claim of a disconnected client was not withdrawn");
-        }
-    }));
+        let (node, stopping, source) = (self.node.clone(), self.stopping.clone(), call.source);
+        let Ok(permit) = self.pending.take(source.caller, false, 1) else { return };
+        let marking = async move {
+            let _permit = permit;
+            let Some((request, last_request)) = waiter.await else { return };
+            let command = || Command::Disconnect { request, last_request };
+            // Retries without a limit, because the claim does not expire while there is no leader.
+            let mut backoff = BACKOFF_MIN;
+            while let Err(fault) = async { node.propose(source, command())?.await }.await {
+                tracing::debug!(%fault, "the claim of a disconnected client is not marked yet");
+                node.runtime().sleep(backoff).await;
+                backoff = BACKOFF_MAX.min(2 * backoff);
+            }
+        };
+        let until_stopped = async move { _ = stopping.run_until_cancelled(marking).await };
+        self.node.runtime().spawn(Box::pin(until_stopped));
+    }
 }

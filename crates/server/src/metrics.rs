@@ -19,7 +19,7 @@ use crate::history::{History, end_of_lease};
 
 /// The reason labels of `ends_total`. The last one is for a claim that left the queue without a
 /// lease.
-const ENDS: [&str; 5] = ["released", "expired", "forced", "revoked", "gave_up"];
+const ENDS: [&str; 6] = ["released", "expired", "forced", "abandoned", "revoked", "gave_up"];
 
 /// The metrics of one resource group.
 #[derive(Clone, Debug)]
@@ -116,7 +116,10 @@ impl Recorder {
                 EventKind::Granted { .. } => (1, -i64::from(event.details.lasted_ms.is_some())),
                 EventKind::Ended { token: Some(_), .. } => (-1, 0),
                 EventKind::Ended { token: None, .. } => (0, -1),
-                EventKind::NoteSet { .. } | EventKind::Revoked { .. } => (0, 0),
+                EventKind::Disconnected
+                | EventKind::Reconnected
+                | EventKind::NoteSet { .. }
+                | EventKind::Revoked { .. } => (0, 0),
             };
             group.leases += leases * step;
             group.waiters += waiters * step;

@@ -29,6 +29,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::admission::{Admission, Policy};
 use crate::config::{ExplicitSettings, TimingSection};
+use crate::disconnects::{Disconnects, Waiter};
 use crate::history::History;
 use crate::hub::Hub;
 use crate::leadership::Cluster;
@@ -87,6 +88,7 @@ pub(crate) struct Pipeline {
     pub(crate) recorder: Arc<Recorder>,
     pub(crate) history: Arc<History>,
     pub(crate) waiting_room: WaitingRoom,
+    pub(crate) disconnects: Disconnects,
     pub(crate) stopping: CancellationToken,
     pub(crate) protection: Protection,
     pub(crate) cluster: Receiver<Cluster>,
@@ -177,10 +179,11 @@ impl Pipeline {
         }
         Admission::wait_for_response_turn(context, &outcome.answer, behind).await?;
         let cluster_id = self.protection.grant_keys.as_ref().and_then(|_| self.node.cluster_id());
+        let revision = outcome.revision;
         for (at, claim) in claims_in(&mut outcome.answer) {
             on_claim(claim, at >= by_token);
             if matches!(claim.standing, Standing::Waiting { .. }) {
-                self.withdraw_if_forbidden(context, &claim.resource, claim.request);
+                self.block_if_forbidden(context, &claim.resource, (claim.request, revision));
             }
             if at < by_token {
                 // The client did not present the request id, which gives control of the claim.
@@ -222,16 +225,22 @@ impl Pipeline {
         self.monitor.time(rpc, took);
     }
 
-    /// Ends a waiting claim if its client may not hold the resource any more. Does not wait for the
-    /// outcome: after a failure, the next renewal retries, or the claim expires.
-    pub(crate) fn withdraw_if_forbidden(
+    /// Prevents the grant of a waiting claim whose client may not hold the resource any more. If
+    /// only the bearer token has ended, the claim is marked as disconnected, because the client may
+    /// come back with a new token. Otherwise the claim ends. Does not wait for the outcome: after a
+    /// failure, the next renewal retries, or the claim expires.
+    pub(crate) fn block_if_forbidden(
         &self,
         context: &Context,
         resource: &ResourceName,
-        request: RequestId,
+        waiter: Waiter,
     ) {
-        if context.authorize(&rpcs::ACQUIRE, resource.as_str()).is_err() {
-            drop(self.withdraw(context, request));
+        match context.authorize(&rpcs::ACQUIRE, resource.as_str()) {
+            Ok(()) => {}
+            Err(AccessRefusal::NotAuthenticated { .. }) => {
+                self.disconnects.mark(&context.call, waiter);
+            }
+            Err(_) => drop(self.withdraw(context, waiter.0)),
         }
     }
 
@@ -242,7 +251,7 @@ impl Pipeline {
         context: &Context,
         request: RequestId,
     ) -> Result<Proposal, Fault> {
-        self.node.propose(context.source(), Command::Withdraw { request, silent_after: None })
+        self.node.propose(context.source(), Command::Withdraw { request })
     }
 
     /// The tag of a request's connection: the connection's number plus an offset that differs per

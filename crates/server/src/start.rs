@@ -19,6 +19,7 @@ use tonic_health::server::{HealthReporter, health_reporter};
 use crate::admission::Admission;
 use crate::client_threads::ClientThreads;
 use crate::config::Config;
+use crate::disconnects::Disconnects;
 use crate::error::ServeError;
 use crate::grpc::with_services;
 use crate::history::History;
@@ -240,6 +241,7 @@ fn pipeline(
         stopping: stopping.clone(),
         protection,
         cluster,
+        disconnects: Disconnects::new(node.clone(), stopping.clone(), &config.limits),
         admission: Admission::new(node.clone(), stopping.clone(), &config.limits),
         timing: config.timing.clone(),
         leaderless_max: config.timing.to_raft_timing().barrier_deadline,

@@ -75,6 +75,9 @@ pub struct ClaimAnswer {
     /// Whether an operator has revoked the lease. It stays valid for `valid_for_ms`, but no renewal
     /// extends it.
     pub is_revoked: bool,
+    /// Whether the claim waits and its client has disconnected. Grants skip the claim until the
+    /// client renews or retries it.
+    pub is_disconnected: bool,
 }
 
 impl ClaimAnswer {
@@ -140,6 +143,8 @@ pub struct EventDetails {
     pub lock_delay_ms: u32,
     /// For the end of a lease: whether it was revoked.
     pub was_revoked: bool,
+    /// For the end of a lease: whether the holder said that it gave up its work.
+    pub was_abandoned: bool,
 }
 
 /// What happened to a claim.
@@ -161,6 +166,10 @@ pub enum EventKind {
         /// The effective ttl.
         ttl: LeaseTtl,
     },
+    /// The client of the waiting claim disconnected. Grants now skip the claim.
+    Disconnected,
+    /// The client renewed or retried its disconnected claim.
+    Reconnected,
     /// The claim's note changed.
     NoteSet {
         /// The fencing token, if the claim is a lease.

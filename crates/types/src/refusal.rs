@@ -231,7 +231,7 @@ pub enum EndReason {
     Released,
     /// Cancelled by its request id.
     Cancelled,
-    /// The claim was not renewed in time, or its client disconnected while waiting.
+    /// The claim was not renewed in time.
     Expired,
     /// The claim timed out in the queue.
     WaitOver,

@@ -977,6 +977,7 @@ function eventsOf(row) {
     const { holder, token, state } = lease;
     const title = {
       released: `${holder} released its lease`,
+      abandoned: `${holder} abandoned its lease`,
       expired: `The lease of ${holder} expired`,
       revoked: `The lease of ${holder} was revoked`,
       forced: `The lease of ${holder} was released by force`,
@@ -1055,7 +1056,8 @@ function resourcePanel(row) {
           `${slotOf(claim) || 'the resource'} closed for another ${span(claim.end_ms - now())}.`)),
         !row.holders && !row.delays.length && html('p.dim', 'No client holds this resource.')),
       row.queueLength && section('Waiting', row.waiting.map((claim, index) =>
-        claimLine(claim, 'span', `for ${span(now() - claim.since_ms)}`, `${index + 1}`)),
+        claimLine(claim, 'span', `${claim.explanation ? 'disconnected, ' : ''}for ${
+          span(now() - claim.since_ms)}`, `${index + 1}`)),
       more(row.queueLength, row.waiting)),
       section('History', eventList(events),
         !events.length && html('p.dim', 'Nothing happened in this range.'), widenButton())),

@@ -176,5 +176,10 @@ fn renew(lease: &pb::Lease) -> Command {
 
 fn release(lease: &pb::Lease) -> Command {
     let (resource, token) = (lease.resource.clone(), lease.token);
-    Command::Release(pb::ReleaseRequest { resource, token, work_stopped: false })
+    Command::Release(pb::ReleaseRequest {
+        resource,
+        token,
+        work_stopped: false,
+        is_abandoned: false,
+    })
 }

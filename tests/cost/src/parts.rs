@@ -53,7 +53,7 @@ pub(crate) const ALL: &[Microbenchmark] = &[
         "a release with 10 waiters, plus a new waiter",
         2_000,
         |times, begin| {
-            hand_over(None, 10, times, begin);
+            hand_over(None, 10, 0, times, begin);
         },
     ),
     part(
@@ -61,7 +61,15 @@ pub(crate) const ALL: &[Microbenchmark] = &[
         "a release with 10,000 waiters, plus a new waiter",
         2_000,
         |times, begin| {
-            hand_over(None, 10_000, times, begin);
+            hand_over(None, 10_000, 0, times, begin);
+        },
+    ),
+    part(
+        "hand-over-past-10000",
+        "a release with 10 waiters behind 10,000 disconnected ones, plus a new waiter",
+        2_000,
+        |times, begin| {
+            hand_over(None, 10_010, 10_000, times, begin);
         },
     ),
     part(
@@ -69,7 +77,7 @@ pub(crate) const ALL: &[Microbenchmark] = &[
         "a release of one of 10 slots, plus a new waiter",
         2_000,
         |times, begin| {
-            hand_over(SlotCount::new(10).ok(), 10, times, begin);
+            hand_over(SlotCount::new(10).ok(), 10, 0, times, begin);
         },
     ),
     part(
@@ -77,7 +85,7 @@ pub(crate) const ALL: &[Microbenchmark] = &[
         "a release of one of 10,000 slots, plus a new waiter",
         2_000,
         |times, begin| {
-            hand_over(SlotCount::new(10_000).ok(), 10, times, begin);
+            hand_over(SlotCount::new(10_000).ok(), 10, 0, times, begin);
         },
     ),
 ];
@@ -183,6 +191,7 @@ fn apply_pairs(leases: u64, times: u32, begin: &dyn Fn()) {
                 token: token(number + 1),
                 caller: Some(Caller::NODE),
                 work_stopped: false,
+                is_abandoned: false,
             },
         ]
     }));
@@ -211,7 +220,13 @@ fn apply_renewals(leases: u64, times: u32, begin: &dyn Fn()) {
     std::mem::forget(state);
 }
 
-fn hand_over(slots: Option<SlotCount>, waiters: u64, times: u32, begin: &dyn Fn()) {
+fn hand_over(
+    slots: Option<SlotCount>,
+    waiters: u64,
+    disconnected: u64,
+    times: u32,
+    begin: &dyn Fn(),
+) {
     let waiting = |number| {
         let mut acquire = waiting(number);
         acquire.terms.kind = slots.map_or(LeaseKind::Exclusive, |of| LeaseKind::Slot { of });
@@ -220,6 +235,10 @@ fn hand_over(slots: Option<SlotCount>, waiters: u64, times: u32, begin: &dyn Fn(
     let claims = waiters + slots.map_or(1, |slots| u64::from(slots.get()));
     let mut state = state_with(0);
     apply_all(&mut state, &batches((0..claims).map(|number| Command::Acquire(waiting(number)))));
+    let last_request = state.revision();
+    let disconnect =
+        |number| Command::Disconnect { request: waiting(number).request, last_request };
+    apply_all(&mut state, &batches((1..=disconnected).map(disconnect)));
     let resource = ResourceName::new("one").expect("a name");
     let turns = batches((1..=u64::from(times)).flat_map(|number| {
         let release = Command::Release {
@@ -227,6 +246,7 @@ fn hand_over(slots: Option<SlotCount>, waiters: u64, times: u32, begin: &dyn Fn(
             token: token(number),
             caller: Some(Caller::NODE),
             work_stopped: false,
+            is_abandoned: false,
         };
         [release, Command::Acquire(waiting(claims + number))]
     }));

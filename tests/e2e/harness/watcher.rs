@@ -100,6 +100,8 @@ fn to_record(event: &pb::Event, received: Duration) -> Record {
         event: match event.kind() {
             pb::EventKind::Granted => EventKind::Granted,
             pb::EventKind::Queued => EventKind::Queued,
+            pb::EventKind::Disconnected => EventKind::Disconnected,
+            pb::EventKind::Reconnected => EventKind::Reconnected,
             pb::EventKind::NoteSet => EventKind::NoteSet,
             pb::EventKind::Revoked => EventKind::Revoked,
             pb::EventKind::Released => EventKind::Released,

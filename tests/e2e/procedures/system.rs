@@ -164,7 +164,11 @@ impl<'a> System<'a> {
 
     pub(super) async fn end(&mut self, at: usize, work_stopped: bool) {
         let lease = self.model.live.remove(at);
-        let request = CancelRequest { request_id: lease.request_id.clone(), work_stopped };
+        let request = CancelRequest {
+            request_id: lease.request_id.clone(),
+            work_stopped,
+            is_abandoned: false,
+        };
         retry_until_definite(async || self.node.cancel(request.clone()).await).await.unwrap();
         self.model.cluster.as_mut().unwrap().claims -= u64::from(work_stopped);
         self.model.ended.push(lease);

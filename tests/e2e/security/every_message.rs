@@ -85,8 +85,17 @@ fn table(leases: &Leases) -> Vec<Case> {
     let (resource, token) = (owned.resource.clone(), owned.token);
     let renew =
         |token| Command::Renew(pb::RenewRequest { tokens: vec![token], request_ids: vec![] });
-    let release = pb::ReleaseRequest { resource: resource.clone(), token, work_stopped: false };
-    let cancel = pb::CancelRequest { request_id: wire::request_id(), work_stopped: false };
+    let release = pb::ReleaseRequest {
+        resource: resource.clone(),
+        token,
+        work_stopped: false,
+        is_abandoned: false,
+    };
+    let cancel = pb::CancelRequest {
+        request_id: wire::request_id(),
+        work_stopped: false,
+        is_abandoned: false,
+    };
     let set_note = pb::SetNoteRequest { request_id: wire::request_id(), ..Default::default() };
     for (command, needs) in [
         (
@@ -431,7 +440,10 @@ async fn every_request_requires_its_permission_and_no_response_leaks_a_secret() 
     assert!(watches_ended > 0);
     // All sessions have renewed this lease by its token, so the node notifies them when it ends.
     let request_id = leases.public.request_id.clone();
-    anonymous.cancel(pb::CancelRequest { request_id, work_stopped: false }).await.unwrap();
+    anonymous
+        .cancel(pb::CancelRequest { request_id, work_stopped: false, is_abandoned: false })
+        .await
+        .unwrap();
     for client in &mut clients {
         with_timeout("the end of the lease", client.read_until_release()).await;
     }

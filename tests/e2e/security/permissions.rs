@@ -41,7 +41,8 @@ async fn a_permission_is_checked_for_each_claim_and_not_for_renewals() {
         let mut other =
             LeaseServiceClient::new(channel(&files.connector("bob"), cluster.address(node)));
         let (resource, token) = ("jobs/held".into(), held.token().get());
-        let release = pb::ReleaseRequest { resource, token, work_stopped: false };
+        let release =
+            pb::ReleaseRequest { resource, token, work_stopped: false, is_abandoned: false };
         assert!(other.release(release).await.is_err(), "a lease from a session has an owner");
     }
     let connector = files.connector("bob");
@@ -114,8 +115,12 @@ async fn a_token_is_public_but_a_request_id_is_a_secret_credential() {
     let seen = got.state.unwrap().lease.unwrap();
     assert_eq!((seen.token, seen.request_id.len(), seen.proof.len()), (lease.token, 0, 0));
     // Another client has the token. It can neither end nor renew the lease.
-    let release =
-        pb::ReleaseRequest { resource: "jobs/a".into(), token: lease.token, work_stopped: false };
+    let release = pb::ReleaseRequest {
+        resource: "jobs/a".into(),
+        token: lease.token,
+        work_stopped: false,
+        is_abandoned: false,
+    };
     let refused = bob.release(release.clone()).await.unwrap_err();
     assert_eq!((refused.code(), &*reason(&refused)), (Code::PermissionDenied, "NOT_OWNER"));
     let by_token = pb::RenewRequest { tokens: vec![lease.token], request_ids: Vec::new() };
@@ -151,7 +156,11 @@ async fn a_token_is_public_but_a_request_id_is_a_secret_credential() {
     let by_id = pb::RenewRequest { tokens: vec![], request_ids: vec![request.request_id.clone()] };
     let renewed = bob.renew(by_id).await.unwrap().into_inner();
     assert!(matches!(renewed.results[0].result, Some(pb::renew_result::Result::Claim(_))));
-    let cancel = pb::CancelRequest { request_id: request.request_id, work_stopped: false };
+    let cancel = pb::CancelRequest {
+        request_id: request.request_id,
+        work_stopped: false,
+        is_abandoned: false,
+    };
     assert!(bob.cancel(cancel).await.unwrap().into_inner().was_live);
 }
 
@@ -287,8 +296,12 @@ async fn a_bearer_token_authenticates_its_owner_and_an_allowlist_limits_connecti
     ask(None, "other/a").await.expect("anonymous clients may do everything here");
     // Without TLS, the token is refused, because others may have read it.
     let mut plain = LeaseServiceClient::new(wire::channel(cluster.address(0)));
-    let release =
-        pb::ReleaseRequest { resource: lease.resource, token: lease.token, work_stopped: false };
+    let release = pb::ReleaseRequest {
+        resource: lease.resource,
+        token: lease.token,
+        work_stopped: false,
+        is_abandoned: false,
+    };
     assert_eq!(reason(&plain.release(release.clone()).await.unwrap_err()), "NOT_OWNER");
     let mut request = Request::new(acquire("jobs/c", "ci", TTL));
     let header = format!("Bearer {token}").parse().unwrap();

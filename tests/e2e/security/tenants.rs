@@ -60,7 +60,11 @@ async fn an_operator_lists_the_claims_of_a_compromised_principal_and_blocks_its_
             .await
             .unwrap();
     }
-    let cancel = pb::CancelRequest { request_id: ended.request_id, work_stopped: false };
+    let cancel = pb::CancelRequest {
+        request_id: ended.request_id,
+        work_stopped: false,
+        is_abandoned: false,
+    };
     retry_until_definite(async || bob.cancel(cancel.clone()).await).await.unwrap();
     let waiter = pb::AcquireRequest { wait: Some(TTL.try_into().unwrap()), ..slot() };
     let renew = pb::RenewRequest { tokens: vec![], request_ids: vec![waiter.request_id.clone()] };
@@ -134,7 +138,7 @@ async fn an_operator_lists_the_claims_of_a_compromised_principal_and_blocks_its_
     // This is refused: without `inspect`, the CLI cannot see whether live readers share the token.
     let blind = run("bob", "force-release other/a --token 1 --reason x --work-stopped").await;
     assert_eq!(blind.status.code(), Some(77));
-    let cancel = pb::CancelRequest { request_id, work_stopped: true };
+    let cancel = pb::CancelRequest { request_id, work_stopped: true, is_abandoned: false };
     assert!(bob.cancel(cancel).await.unwrap().into_inner().was_live);
 }
 
@@ -164,7 +168,10 @@ async fn a_guessed_token_does_not_reveal_names_without_the_inspect_permission() 
     let mut bob = LeaseServiceClient::new(channel(&files.connector("bob"), cluster.address(0)));
     let renew = pb::RenewRequest { tokens: vec![token], request_ids: Vec::new() };
     let (renewed, mut session) = on_session(&mut bob, Command::Renew(renew)).await;
-    owner.cancel(pb::CancelRequest { request_id, work_stopped: false }).await.unwrap();
+    owner
+        .cancel(pb::CancelRequest { request_id, work_stopped: false, is_abandoned: false })
+        .await
+        .unwrap();
     let seen = format!("{renewed:?} {:?}", session.message().await.unwrap());
     assert!(seen.contains("Released") && !seen.contains("secret"), "{seen}");
 }
@@ -209,7 +216,10 @@ async fn a_client_cannot_evict_the_retained_request_ids_of_another_client_on_the
     for claim in &claims {
         let (mut client, request_id) = (connect(), claim.request_id.clone());
         client.acquire(claim.clone()).await.unwrap();
-        client.cancel(pb::CancelRequest { request_id, work_stopped: false }).await.unwrap();
+        client
+            .cancel(pb::CancelRequest { request_id, work_stopped: false, is_abandoned: false })
+            .await
+            .unwrap();
     }
     assert_eq!(reason(&connect().acquire(claims[0].clone()).await.unwrap_err()), "ENDED");
 }

@@ -161,6 +161,7 @@ fn command(op: &Op) -> Command {
                 token: token(*number),
                 caller,
                 work_stopped: *number >= 128,
+                is_abandoned: false,
             }
         }
         Op::Cancel { client, caller } => Command::Cancel {
@@ -168,6 +169,7 @@ fn command(op: &Op) -> Command {
             caller: self::caller(*caller),
             work_stopped: *caller >= 128,
             connection: Default::default(),
+            is_abandoned: false,
         },
         Op::Pulse => Command::Pulse,
     }

@@ -318,6 +318,7 @@ impl Harness {
             slot: None,
             is_foreign: false,
             is_revoked: false,
+            is_disconnected: false,
         })
     }
 

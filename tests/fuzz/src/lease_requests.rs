@@ -135,9 +135,13 @@ fn release(raw: pb::ReleaseRequest) {
     let Some(checked) = check_validation(CheckedRelease::try_from(raw.clone()), &wrong) else {
         return;
     };
-    let CheckedRelease { resource, token, work_stopped } = checked;
-    let back =
-        pb::ReleaseRequest { resource: resource.to_string(), token: token.get(), work_stopped };
+    let CheckedRelease { resource, token, work_stopped, is_abandoned } = checked;
+    let back = pb::ReleaseRequest {
+        resource: resource.to_string(),
+        token: token.get(),
+        work_stopped,
+        is_abandoned,
+    };
     assert_eq!(back, raw);
     assert_eq!(FencingToken::new(raw.token), Some(token));
 }

@@ -30,13 +30,15 @@ fn check_request(raw: pb::SessionRequest) {
         Some(Wire::Renew(raw)) => {
             renew_from_wire(raw, Caller::NODE).map(|renew| Command::Renew(renew.requests))
         }
-        Some(Wire::Release(raw)) => {
-            CheckedRelease::try_from(raw).map(|CheckedRelease { resource, token, work_stopped }| {
-                Command::Release { resource, token, work_stopped }
-            })
-        }
+        Some(Wire::Release(raw)) => CheckedRelease::try_from(raw).map(
+            |CheckedRelease { resource, token, work_stopped, .. }| Command::Release {
+                resource,
+                token,
+                work_stopped,
+            },
+        ),
         Some(Wire::Cancel(raw)) => {
-            CheckedCancel::try_from(raw).map(|CheckedCancel { request, work_stopped }| {
+            CheckedCancel::try_from(raw).map(|CheckedCancel { request, work_stopped, .. }| {
                 Command::Cancel { request, work_stopped }
             })
         }

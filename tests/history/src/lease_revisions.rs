@@ -138,7 +138,11 @@ fn lease_status<'a>(
             let lease_status = match event.event {
                 EventKind::Granted => LeaseStatus::Granted,
                 EventKind::Released | EventKind::Expired => LeaseStatus::Ended,
-                EventKind::Queued | EventKind::NoteSet | EventKind::Revoked => return None,
+                EventKind::Queued
+                | EventKind::Disconnected
+                | EventKind::Reconnected
+                | EventKind::NoteSet
+                | EventKind::Revoked => return None,
             };
             Some((&event.resource, event.token?, event.revision, lease_status))
         }

@@ -1,11 +1,12 @@
-//! S10: waiting claims are granted in FIFO order.
+//! S10: waiting claims are granted in FIFO order, except while they are disconnected.
 //!
 //! There are two checks:
 //! - Responses: if a claim was known to wait before another was requested, and both were granted,
-//!   its token is smaller.
-//! - Events: if a watch delivered every event, each grant goes to the first claim in the queue.
+//!   its token is smaller. Claims with a `disconnected` event are exempt.
+//! - Events: if a watch delivered every event, each grant goes to the first connected claim in the
+//!   queue.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::index::IndexedHistory;
 use super::record::{EventKind, Record, Token};
@@ -33,9 +34,15 @@ type QueuedClaim = (u64, (Token, usize));
 
 fn check_responses(index: &IndexedHistory<'_>) -> Vec<Violation> {
     let mut queued: BTreeMap<&str, Vec<QueuedClaim>> = BTreeMap::new();
+    let disconnects = index.history.lines.iter().filter_map(|line| match &line.record {
+        Record::Event(it) if it.event == EventKind::Disconnected => Some(it.request_id.as_str()),
+        _ => None,
+    });
+    let exempt: BTreeSet<&str> = disconnects.collect();
     for line in &index.history.lines {
         let Record::Acquire(call) = &line.record else { continue };
-        let waits = call.outcome.ok().is_some_and(|claim| claim.place.is_some());
+        let waits = call.outcome.ok().is_some_and(|claim| claim.place.is_some())
+            && !exempt.contains(call.request_id.as_str());
         let token = index.token_of.get(call.request_id.as_str());
         if let (true, Some(answered), Some(token)) = (waits, call.answered_ns, token) {
             let known = (answered, (*token, line.number));
@@ -70,30 +77,38 @@ fn replay<'a>(
 ) {
     // If the range starts after the first revision, the queue may already contain unknown claims.
     let knows_all = watched_range.after == 0;
-    let mut queue: VecDeque<(&str, usize, u64)> = VecDeque::new();
+    let (mut queue, mut disconnected) = (Vec::<(&str, usize, u64)>::new(), BTreeMap::new());
     for EventLine { line, event } in events {
-        let request = event.request_id.as_str();
-        let place = queue.iter().position(|(waiting, ..)| *waiting == request);
-        let times = index.requested.get(request).zip(queue.front());
-        let came_later = knows_all || times.is_some_and(|(requested, first)| requested.0 > first.2);
+        let (request, revision) = (event.request_id.as_str(), event.revision);
         match event.event {
-            EventKind::NoteSet | EventKind::Revoked => continue,
-            EventKind::Queued => {
-                queue.push_back((request, line, event.received_ns));
-                continue;
-            }
-            EventKind::Granted if place > Some(0) || (place.is_none() && came_later) => {
-                if let Some((first, queued, _)) = queue.front() {
+            EventKind::NoteSet | EventKind::Revoked => {}
+            EventKind::Queued => queue.push((request, line, event.received_ns)),
+            EventKind::Disconnected => _ = disconnected.insert(request, line),
+            EventKind::Reconnected => _ = disconnected.remove(request),
+            EventKind::Granted | EventKind::Released | EventKind::Expired => {
+                let place = queue.iter().position(|(waiting, ..)| *waiting == request);
+                let mut ahead = queue[..place.unwrap_or(queue.len())].iter();
+                let first = ahead.find(|(waiting, ..)| !disconnected.contains_key(waiting));
+                let requested = index.requested.get(request).map(|it| it.0);
+                let overtaken =
+                    first.filter(|it| place.is_some() || knows_all || requested > Some(it.2));
+                let wrong = match (disconnected.remove(request), overtaken) {
+                    _ if event.event != EventKind::Granted => None,
+                    (Some(marked), _) => Some((marked, "it was disconnected".to_owned())),
+                    (None, Some((first, queued, _))) => {
+                        Some((*queued, format!("request {first} was first in the queue")))
+                    }
+                    (None, None) => None,
+                };
+                if let Some((against, why)) = wrong {
                     let message = format!(
-                        "{resource} was granted to request {request} at revision {} \
-                         while request {first} was first in the queue",
-                        event.revision
+                        "{resource} was granted to request {request} at revision {revision} \
+                         while {why}"
                     );
-                    violations.push(violation(&[*queued, line], message));
+                    violations.push(violation(&[against, line], message));
                 }
+                place.map(|place| queue.remove(place));
             }
-            _ => {}
         }
-        place.and_then(|place| queue.remove(place));
     }
 }

@@ -76,7 +76,10 @@ impl EventChecker {
     fn check_event(&mut self, world: &mut SystemState, event: &Event) {
         let request = event.request.as_bytes()[0];
         match event.kind {
-            EventKind::NoteSet { .. } | EventKind::Revoked { .. } => {}
+            EventKind::Disconnected
+            | EventKind::Reconnected
+            | EventKind::NoteSet { .. }
+            | EventKind::Revoked { .. } => {}
             EventKind::Queued { .. } => self.queue.push(request),
             EventKind::Granted { token, deadline, .. } => {
                 self.check_grant(world, request, token.get(), deadline.0);

@@ -303,6 +303,7 @@ fn reply(config: &Config, request: &Message, answer: &Answer) -> Reply {
         Answer::Released { .. } => Reply::Released,
         Answer::Cancelled { .. } => Reply::Cancelled,
         Answer::Configured { .. }
+        | Answer::Disconnected { .. }
         | Answer::ReleasedPart { .. }
         | Answer::Forbidden(_)
         | Answer::Pulsed => {

@@ -124,6 +124,7 @@ pub(crate) fn release(token: u64) -> Command {
         token: self::token(token),
         caller: None,
         work_stopped: false,
+        is_abandoned: false,
     }
 }
 
@@ -133,6 +134,7 @@ pub(crate) fn cancel(request: u8) -> Command {
         caller: Caller::NODE,
         work_stopped: false,
         connection: Default::default(),
+        is_abandoned: false,
     }
 }
 

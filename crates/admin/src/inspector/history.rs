@@ -73,7 +73,7 @@ pub struct ClaimRecord {
     pub kind: &'static str,
     pub slot: Option<u32>,
     pub slots: u32,
-    /// "waiting", "held", "lock_delay", "released", "expired", "revoked" or "forced". A revoked
+    /// "waiting", "held", "lock_delay", "released", "abandoned", "expired", "revoked" or "forced". A revoked
     /// lease is "held" until it ends.
     pub state: String,
     pub since_ms: u64,
@@ -339,7 +339,7 @@ fn explain_claim(
     let mut explanation = match (state, describe_disruption(&claim, leaders, slow)) {
         _ if is_revoked => {
             let end = match state {
-                ClaimState::Released => "Its holder released it",
+                ClaimState::Released | ClaimState::Abandoned => "Its holder released it",
                 ClaimState::Expired => "It ended at its deadline",
                 _ => "It is no longer renewed",
             };
@@ -358,13 +358,19 @@ fn explain_claim(
         }
         // The leader history must cover the end of the lease. Otherwise, after a crash, every
         // earlier lease would be reported as possibly lost.
-        (ClaimState::Released, Some(trouble))
+        (ClaimState::Released | ClaimState::Abandoned, Some(trouble))
             if leaders.iter().any(|it| (it.from_ms + 1..=it.to_ms).contains(&claim.end_ms)) =>
         {
             format!("{lost} the cluster {trouble}.")
         }
-        (ClaimState::Released, _) if silence_ms > claim.ttl_ms * 2 / 3 => {
+        (ClaimState::Released | ClaimState::Abandoned, _) if silence_ms > claim.ttl_ms * 2 / 3 => {
             format!("{lost} no renewal arrived for {}.", rounded(silence_ms))
+        }
+        (ClaimState::Abandoned, _) => {
+            "The holder ended it before its work had finished.".to_owned()
+        }
+        (ClaimState::Waiting, _) if claim.is_disconnected => {
+            "Its client has disconnected, so grants skip it until the client is back.".to_owned()
         }
         (ClaimState::Forced, _) => match acts.next() {
             Some((operator, reason)) => format!("{operator} ended it: {reason}"),

@@ -1450,8 +1450,8 @@ pub struct HistoryRequest {
     /// Omits records that began after this time. 0 means no upper bound.
     #[prost(uint64, tag = "4")]
     pub to_ms: u64,
-    /// The maximum number of ended leases to return, up to 1,000. It applies once to released leases, and once to expired,
-    /// revoked and force-released ones. The newest are returned. With 0, a node returns no claims.
+    /// The maximum number of ended leases to return, up to 1,000. It applies once to released and abandoned leases, and once to
+    /// expired, revoked and force-released ones. The newest are returned. With 0, a node returns no claims.
     #[prost(uint32, tag = "5")]
     pub limit: u32,
 }
@@ -1581,6 +1581,9 @@ pub struct ClaimRecord {
     /// Whether an operator has revoked the lease. `state` says whether and how it has ended since.
     #[prost(bool, tag = "15")]
     pub is_revoked: bool,
+    /// Whether a waiting claim is marked as disconnected.
+    #[prost(bool, tag = "16")]
+    pub is_disconnected: bool,
 }
 /// A resource with live claims.
 #[cfg_attr(feature = "admin", derive(serde::Serialize))]
@@ -1651,12 +1654,14 @@ pub enum ClaimState {
     Held = 2,
     /// The lease has ended, and its resource or slot is still blocked.
     LockDelay = 3,
-    /// The holder has ended the lease.
+    /// The holder has ended the lease, and has finished its work.
     Released = 4,
     /// The lease was not renewed in time.
     Expired = 5,
     /// An operator has ended the lease.
     Forced = 6,
+    /// The holder has ended the lease, and has given up its work.
+    Abandoned = 7,
 }
 impl ClaimState {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1672,6 +1677,7 @@ impl ClaimState {
             Self::Released => "CLAIM_STATE_RELEASED",
             Self::Expired => "CLAIM_STATE_EXPIRED",
             Self::Forced => "CLAIM_STATE_FORCED",
+            Self::Abandoned => "CLAIM_STATE_ABANDONED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1684,6 +1690,7 @@ impl ClaimState {
             "CLAIM_STATE_RELEASED" => Some(Self::Released),
             "CLAIM_STATE_EXPIRED" => Some(Self::Expired),
             "CLAIM_STATE_FORCED" => Some(Self::Forced),
+            "CLAIM_STATE_ABANDONED" => Some(Self::Abandoned),
             _ => None,
         }
     }

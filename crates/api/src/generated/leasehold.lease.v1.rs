@@ -520,6 +520,9 @@ pub struct Waiting {
     /// Lease time since the claim joined the queue. Only in responses to Get and List.
     #[prost(message, optional, tag = "10")]
     pub waited_for: ::core::option::Option<::prost_types::Duration>,
+    /// The client's connection has ended. Grants skip the claim until the client renews or retries it.
+    #[prost(bool, tag = "11")]
+    pub is_disconnected: bool,
 }
 /// A live claim: it is held, or it waits.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -669,6 +672,10 @@ pub struct ReleaseRequest {
     /// Whether the work under the lease is known to have stopped. If true, the lock-delay is skipped.
     #[prost(bool, tag = "3")]
     pub work_stopped: bool,
+    /// Whether the holder gave up its work, for example after an error or a stop notice. It only changes the history, which then
+    /// says "abandoned" instead of "released".
+    #[prost(bool, tag = "4")]
+    pub is_abandoned: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReleaseResponse {
@@ -687,6 +694,9 @@ pub struct CancelRequest {
     /// As in ReleaseRequest.
     #[prost(bool, tag = "2")]
     pub work_stopped: bool,
+    /// As in ReleaseRequest.
+    #[prost(bool, tag = "3")]
+    pub is_abandoned: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CancelResponse {
@@ -741,13 +751,13 @@ pub struct ResourceState {
     /// The name of the resource.
     #[prost(string, tag = "1")]
     pub resource: ::prost::alloc::string::String,
-    /// The current lease. If there are several, the oldest one. Absent if nobody holds the resource.
+    /// The current lease. If there are several, the one that was granted first. Absent if nobody holds the resource.
     #[prost(message, optional, tag = "2")]
     pub lease: ::core::option::Option<Lease>,
     /// Lease time since the grant of `lease`.
     #[prost(message, optional, tag = "3")]
     pub held_for: ::core::option::Option<::prost_types::Duration>,
-    /// Number of claims that wait for the resource.
+    /// Number of claims that wait for the resource. A free resource can have such claims, if they are disconnected.
     #[prost(uint64, tag = "4")]
     pub queue_length: u64,
     /// Number of leases.
@@ -1101,6 +1111,10 @@ pub enum EventKind {
     /// An operator has revoked the lease. It is still held, until RELEASED or EXPIRED follows. Of shared leases with one token,
     /// only the oldest 4,096 get this event.
     Revoked = 6,
+    /// The waiting claim was marked as disconnected. A client that gets this event for its own claim must renew the claim.
+    Disconnected = 7,
+    /// The client has renewed or retried a claim that was marked as disconnected.
+    Reconnected = 8,
 }
 impl EventKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1116,6 +1130,8 @@ impl EventKind {
             Self::Expired => "EVENT_KIND_EXPIRED",
             Self::NoteSet => "EVENT_KIND_NOTE_SET",
             Self::Revoked => "EVENT_KIND_REVOKED",
+            Self::Disconnected => "EVENT_KIND_DISCONNECTED",
+            Self::Reconnected => "EVENT_KIND_RECONNECTED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1128,6 +1144,8 @@ impl EventKind {
             "EVENT_KIND_EXPIRED" => Some(Self::Expired),
             "EVENT_KIND_NOTE_SET" => Some(Self::NoteSet),
             "EVENT_KIND_REVOKED" => Some(Self::Revoked),
+            "EVENT_KIND_DISCONNECTED" => Some(Self::Disconnected),
+            "EVENT_KIND_RECONNECTED" => Some(Self::Reconnected),
             _ => None,
         }
     }
@@ -1231,11 +1249,15 @@ pub mod lease_service_client {
         /// while the call is open. `lease.valid_for` still counts from before the call was sent.
         ///
         /// If the call is interrupted, the node stops renewing the claim. The client should then retry the same request, or
-        /// send Cancel. A retried Acquire finds the existing claim and does not extend its deadline. A waiting claim expires
-        /// about 2 s after its client has closed its call or Session, unless it was retried or renewed elsewhere.
+        /// send Cancel. A retried Acquire finds the existing claim and does not extend its deadline.
         ///
-        /// A resource has one FIFO queue for all kinds of claims: a claim is granted when it is the first in the queue and is
-        /// compatible with the leases that are held.
+        /// A resource has one FIFO queue for all kinds of claims: a claim is granted when it is the first connected claim in the queue
+        /// and is compatible with the leases that are held.
+        ///
+        /// A waiting claim is marked as disconnected when the call or Session of its last request is closed, or when the bearer token
+        /// of that request is removed. Grants skip the claim, but it keeps its position until its deadline. A retry or a renewal clears
+        /// the mark. A call that reaches its deadline is marked 2 s later, so that the client can poll again. If another call still
+        /// waits for a claim that is marked, that call fails with OUTCOME_UNKNOWN.
         ///
         /// Errors: HELD, IN_LOCK_DELAY, KIND_MISMATCH, WAIT_OVER, ENDED, REQUEST_REUSED, TTL_TOO_LONG, GRACE_PERIOD,
         /// LOCK_DELAY_TOO_LONG, TOO_MANY_CLAIMS, TOO_MANY_WAITERS, TOO_MANY_NOTES, EXHAUSTED.
@@ -1500,11 +1522,15 @@ pub mod lease_service_server {
         /// while the call is open. `lease.valid_for` still counts from before the call was sent.
         ///
         /// If the call is interrupted, the node stops renewing the claim. The client should then retry the same request, or
-        /// send Cancel. A retried Acquire finds the existing claim and does not extend its deadline. A waiting claim expires
-        /// about 2 s after its client has closed its call or Session, unless it was retried or renewed elsewhere.
+        /// send Cancel. A retried Acquire finds the existing claim and does not extend its deadline.
         ///
-        /// A resource has one FIFO queue for all kinds of claims: a claim is granted when it is the first in the queue and is
-        /// compatible with the leases that are held.
+        /// A resource has one FIFO queue for all kinds of claims: a claim is granted when it is the first connected claim in the queue
+        /// and is compatible with the leases that are held.
+        ///
+        /// A waiting claim is marked as disconnected when the call or Session of its last request is closed, or when the bearer token
+        /// of that request is removed. Grants skip the claim, but it keeps its position until its deadline. A retry or a renewal clears
+        /// the mark. A call that reaches its deadline is marked 2 s later, so that the client can poll again. If another call still
+        /// waits for a claim that is marked, that call fails with OUTCOME_UNKNOWN.
         ///
         /// Errors: HELD, IN_LOCK_DELAY, KIND_MISMATCH, WAIT_OVER, ENDED, REQUEST_REUSED, TTL_TOO_LONG, GRACE_PERIOD,
         /// LOCK_DELAY_TOO_LONG, TOO_MANY_CLAIMS, TOO_MANY_WAITERS, TOO_MANY_NOTES, EXHAUSTED.

@@ -80,7 +80,12 @@ impl Locks for Link {
     }
 
     async fn release(&self, resource: &str, token: u64) -> Result<(), OpError> {
-        let request = ReleaseRequest { resource: resource.to_owned(), token, work_stopped: false };
+        let request = ReleaseRequest {
+            resource: resource.to_owned(),
+            token,
+            work_stopped: false,
+            is_abandoned: false,
+        };
         match self {
             Self::Session(session) => {
                 match session.send_command(Command::Release(request)).await? {

@@ -146,6 +146,8 @@ impl State {
             EventKind::Expired => Err(OpError("WAIT_OVER")),
             EventKind::Released => Err(OpError("ENDED")),
             EventKind::Queued
+            | EventKind::Disconnected
+            | EventKind::Reconnected
             | EventKind::NoteSet
             | EventKind::Revoked
             | EventKind::Unspecified => return,

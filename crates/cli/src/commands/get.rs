@@ -19,7 +19,8 @@ use crate::output::{Format, Show, format_duration, ms, say};
 /// token, holder, time left, queue length, kind and note, separated by tabs; "-" stands for none.
 /// An exclusive lease without a note has only the first five. With the `force` permission, an
 /// eighth column has the owner's principal, unless the owner is anonymous. A terminal gets a table
-/// with a header instead.
+/// with a header instead. Grants skip a waiting claim that is "disconnected", until its client is
+/// back.
 ///
 /// A holder of several slots, such as a worker with its shards, gets one line with the slot count.
 /// Another line lists the slots without an owner. NAME#3 shows slot 3 alone.
@@ -27,8 +28,9 @@ use crate::output::{Format, Show, format_duration, ms, say};
 /// JSON: resource, held, holders, queue_length, in_lock_delay, lock_delay_ends_in_ms, held_for_ms,
 /// and these fields of the oldest lease: token, holder, principal, ttl_ms, ends_in_ms, revoked,
 /// kind, slot, slots and note; null for none. The lists other_leases, lock_delays and queue have at
-/// most 100 claims each. Claims in the queue also have waited_for_ms. slot_map has slots, holders
-/// (each with its slots), unowned, and complete_below (the map is truncated after 4,096 leases).
+/// most 100 claims each. Claims in the queue also have waited_for_ms and disconnected. slot_map has
+/// slots, holders (each with its slots), unowned, and complete_below (the map is truncated after
+/// 4,096 leases).
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -93,6 +95,8 @@ struct ClaimColumns {
     revoked: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     waited_for_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    disconnected: Option<bool>,
     #[serde(flatten)]
     terms: KindAndNote,
 }
@@ -111,13 +115,15 @@ impl ClaimColumns {
             ends_in_ms: Some(lease.ends_in_ms),
             revoked: false,
             waited_for_ms: None,
+            disconnected: None,
             terms: KindAndNote { slot: lease.slot, ..KindAndNote::default() },
         }
     }
 
     fn from_waiting(waiting: &WaitingStatus) -> Self {
         let waited_for_ms = Some(ms(waiting.waited_for));
-        Self { waited_for_ms, ..Self::new(&waiting.claim, &Note::default(), &waiting.principal) }
+        let claim = Self::new(&waiting.claim, &Note::default(), &waiting.principal);
+        Self { waited_for_ms, disconnected: Some(waiting.claim.is_disconnected), ..claim }
     }
 
     fn new(claim: &ClaimAnswer, note: &Note, principal: &PrincipalName) -> Self {
@@ -133,6 +139,7 @@ impl ClaimColumns {
             ends_in_ms: token.map(|_| claim.valid_for_ms),
             revoked: claim.is_revoked,
             waited_for_ms: None,
+            disconnected: None,
             terms: KindAndNote::new(claim.kind, claim.slot, note),
         }
     }
@@ -200,7 +207,8 @@ impl Resource {
     }
 
     fn waiting_line(&self, claim: &ClaimColumns) -> String {
-        self.line(claim, &format!("waits: {}", claim.terms.kind()))
+        let state = if claim.disconnected == Some(true) { "disconnected" } else { "waits" };
+        self.line(claim, &format!("{state}: {}", claim.terms.kind()))
     }
 
     fn lock_delay_line(&self, lease: &ClaimColumns) -> String {

@@ -44,7 +44,7 @@ pub(crate) struct HistoryArgs {
     #[arg(long, value_name = "TIME")]
     #[arg(value_parser = |text: &str| parse_interval(text, MachineClock.wall_clock_ms()))]
     at: Option<(u64, u64)>,
-    /// Show at most N released leases, and at most N expired, revoked or force-released ones
+    /// Show at most N released or abandoned leases, and at most N expired, revoked or force-released ones
     #[arg(long, default_value_t = 20, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=1_000))]
     limit: u32,

@@ -7,7 +7,7 @@ use crate::exit::{Exit, Failure};
 /// List the resources that are held
 ///
 /// Prints one line per resource, sorted by name, with the columns of `get` for its oldest lease.
-/// Resources in lock-delay are listed, too.
+/// Resources in lock-delay are listed too, and so are free ones with disconnected waiters.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:

@@ -12,10 +12,10 @@ use crate::signals;
 
 /// Print events of leases and waiting claims until stopped
 ///
-/// The events are granted, queued, note_set, revoked (but still held), released, forced (by an
-/// operator) and expired. Each is printed exactly once, even if connections break or the leader
-/// changes. After a restart of this command, continue with --after and the last revision that it
-/// printed.
+/// The events are granted, queued, disconnected and reconnected (while waiting), note_set, revoked
+/// (but still held), released, forced (by an operator) and expired. Each is printed exactly once,
+/// even if connections break or the leader changes. After a restart of this command, continue with
+/// --after and the last revision that it printed.
 ///
 /// Text: time, revision, event, resource, token and holder, separated by tabs; "-" stands for none.
 /// The time is when the event happened, by the clock of a lease node. Kind and note follow, as in
@@ -55,6 +55,8 @@ impl From<WatchEvent> for EventLine {
         let (event, token, ttl) = match happened.kind {
             WatchEventKind::Granted { token, ttl } => ("granted", Some(token), Some(ttl)),
             WatchEventKind::Queued { ttl } => ("queued", None, Some(ttl)),
+            WatchEventKind::Disconnected => ("disconnected", None, None),
+            WatchEventKind::Reconnected => ("reconnected", None, None),
             WatchEventKind::NoteSet { token } => ("note_set", token, None),
             WatchEventKind::Revoked { token } => ("revoked", Some(token), None),
             WatchEventKind::Released { token } if happened.is_forced => ("forced", token, None),

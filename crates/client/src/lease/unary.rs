@@ -173,7 +173,8 @@ impl Client {
         work_stopped: bool,
     ) -> Result<ReleaseResult, Error> {
         let resource = ResourceName::new(resource)?.to_string();
-        let request = pb::ReleaseRequest { resource, token: token.get(), work_stopped };
+        let request =
+            pb::ReleaseRequest { resource, token: token.get(), work_stopped, is_abandoned: false };
         let call =
             self.ask(Purpose::Claim, request, |mut to, it| async move { to.release(it).await });
         let answer = call.await?;
@@ -200,7 +201,11 @@ impl Client {
         request: RequestId,
         work_stopped: bool,
     ) -> Result<CancelResult, Error> {
-        let request = pb::CancelRequest { request_id: id_to_wire(request), work_stopped };
+        let request = pb::CancelRequest {
+            request_id: id_to_wire(request),
+            work_stopped,
+            is_abandoned: false,
+        };
         let call =
             self.ask(Purpose::Claim, request, |mut to, it| async move { to.cancel(it).await });
         let answer = call.await?;

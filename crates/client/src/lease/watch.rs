@@ -65,6 +65,11 @@ pub enum WatchEventKind {
         /// The ttl that the cluster applies.
         ttl: Duration,
     },
+    /// The client of a waiting claim has disconnected. Grants skip the claim, but it keeps its
+    /// position in the queue.
+    Disconnected,
+    /// The client of a disconnected claim is back.
+    Reconnected,
     /// The claim's note has changed.
     NoteSet {
         /// The fencing token, if the claim is a lease.
@@ -281,6 +286,8 @@ fn event(raw: pb::Event) -> Result<WatchEvent, BadField> {
         pb::EventKind::Granted => WatchEventKind::Granted { token: held()?, ttl: ttl()? },
         pb::EventKind::Revoked => WatchEventKind::Revoked { token: held()? },
         pb::EventKind::Queued => WatchEventKind::Queued { ttl: ttl()? },
+        pb::EventKind::Disconnected => WatchEventKind::Disconnected,
+        pb::EventKind::Reconnected => WatchEventKind::Reconnected,
         pb::EventKind::NoteSet => WatchEventKind::NoteSet { token },
         pb::EventKind::Released => WatchEventKind::Released { token },
         pb::EventKind::Expired => WatchEventKind::Expired { token },

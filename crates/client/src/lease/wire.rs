@@ -46,10 +46,13 @@ pub(crate) fn request(attempt: u64, command: Command) -> pb::SessionRequest {
             resource: resource.to_string(),
             token: token.get(),
             work_stopped,
+            is_abandoned: false,
         }),
-        Command::Cancel { request, work_stopped } => {
-            Wire::Cancel(pb::CancelRequest { request_id: id_to_wire(request), work_stopped })
-        }
+        Command::Cancel { request, work_stopped } => Wire::Cancel(pb::CancelRequest {
+            request_id: id_to_wire(request),
+            work_stopped,
+            is_abandoned: false,
+        }),
     };
     pb::SessionRequest { attempt, command: Some(command) }
 }

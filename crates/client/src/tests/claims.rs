@@ -137,6 +137,7 @@ fn claim(command: &Command, standing: Standing, valid_for_ms: u64) -> ClaimAnswe
         slot: None,
         is_foreign: false,
         is_revoked: false,
+        is_disconnected: false,
     }
 }
 

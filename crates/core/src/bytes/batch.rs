@@ -76,14 +76,15 @@ pub fn decode_commands(bytes: &[u8]) -> Result<(DataVersion, Vec<Command>), Deco
 enum_layout!(Command, "command" {
     1 => Acquire(acquire),
     2 => Renew(renew),
-    3 => Release { resource, token, caller, work_stopped },
-    4 => Cancel { request, caller, connection, work_stopped },
+    3 => Release { resource, token, caller, work_stopped, is_abandoned },
+    4 => Cancel { request, caller, connection, work_stopped, is_abandoned },
     5 => Pulse,
     6 => Configure(change),
     7 => SetNote { request, note, sequence, author },
     8 => ReleaseRest { resource, token, work_stopped, up_to },
-    9 => Withdraw { request, silent_after },
+    9 => Withdraw { request },
     10 => Revoke { resource, token },
+    11 => Disconnect { request, last_request },
 });
 
 struct_layout!(Renew { tokens, requests, caller });

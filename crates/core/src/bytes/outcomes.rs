@@ -37,6 +37,7 @@ enum_layout!(Answer, "answer" {
     7 => Configured { done },
     8 => ReleasedPart { up_to },
     9 => Forbidden(resource),
+    10 => Disconnected { done },
 });
 
 enum_layout!(Result<ClaimAnswer, Refusal>, "renewed item" {
@@ -53,7 +54,7 @@ impl Field for ClaimAnswer {
         writer.field(ttl);
         match standing {
             Standing::Waiting { place } => {
-                writer.byte(1);
+                writer.byte(if self.is_disconnected { 6 } else { 1 });
                 writer.number(*place);
             }
             Standing::Held { token } => {
@@ -72,13 +73,13 @@ impl Field for ClaimAnswer {
         let (resource, holder, request) = (reader.field()?, reader.field()?, reader.field()?);
         let (ttl, tag) = (reader.field()?, reader.byte("standing")?);
         let standing = match tag {
-            1 => Standing::Waiting { place: reader.number("place")? },
+            1 | 6 => Standing::Waiting { place: reader.number("place")? },
             2..=5 => Standing::Held { token: reader.field()? },
             other => return Err(bad("standing", other)),
         };
         let (valid_for_ms, kind) = (reader.number("valid_for")?, reader.field::<LeaseKind>()?);
         let slot = if kind.is_slot() { read_slot(reader)? } else { None };
-        let (proof, is_foreign, is_revoked) = (None, matches!(tag, 3 | 5), tag >= 4);
+        let (proof, is_foreign, is_revoked) = (None, matches!(tag, 3 | 5), matches!(tag, 4 | 5));
         Ok(Self {
             resource,
             holder,
@@ -91,6 +92,7 @@ impl Field for ClaimAnswer {
             proof,
             is_foreign,
             is_revoked,
+            is_disconnected: tag == 6,
         })
     }
 }

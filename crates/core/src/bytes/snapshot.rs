@@ -215,7 +215,7 @@ struct_layout!(
 );
 
 enum_layout!(Phase, "phase" {
-    1 => Waiting { since, wait, last_contact },
+    1 => Waiting { since, wait, last_contact, is_disconnected },
     2 => Held { token, since },
     3 => InLockDelay { token, until },
 });

@@ -4,8 +4,9 @@
 //! any position. A queue may have a hundred thousand waiters, so neither operation may scan it. The
 //! waiters are stored in an array (`row`) in order of age, and a removed waiter leaves a gap. A
 //! Fenwick tree ("A new data structure for cumulative frequency tables", 1994) counts the waiters
-//! that are still there. Joining, leaving and finding a position cost O(log n). When more than half
-//! of the array is gaps, it is compacted. That costs O(1) per removed waiter on average.
+//! that are still there, and a second tree counts those that are connected. Joining, leaving,
+//! finding a position and finding the first connected waiter cost O(log n). When more than half of
+//! the array is gaps, it is compacted. That costs O(1) per removed waiter on average.
 
 use alloc::vec::Vec;
 
@@ -19,9 +20,8 @@ const COMPACT_MIN: usize = 32;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Queue {
     row: Vec<Waiter>,
-    /// The Fenwick tree. `present[i]` is the number of waiters that have not left, among the last
-    /// `lowest_bit(i + 1)` elements of `row[..=i]`.
-    present: Vec<u32>,
+    present: FenwickTree,
+    connected: FenwickTree,
     len: usize,
 }
 
@@ -30,6 +30,7 @@ struct Waiter {
     age: Revision,
     handle: Handle,
     gone: bool,
+    is_connected: bool,
 }
 
 impl Queue {
@@ -41,12 +42,12 @@ impl Queue {
         self.len == 0
     }
 
-    pub(crate) fn first(&self) -> Option<Handle> {
-        self.iter().next().map(|(_, handle)| handle)
+    pub(crate) fn first_connected(&self) -> Option<Handle> {
+        self.row.get(self.connected.leading_zeros()).map(|waiter| waiter.handle)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (Revision, Handle)> {
-        self.iter_from(self.leading_gaps())
+        self.iter_from(self.present.leading_zeros())
     }
 
     /// The waiters that joined at revision `age` or later.
@@ -60,24 +61,20 @@ impl Queue {
     }
 
     /// Adds a waiter at the end. Its `age` must be above every other in the queue.
-    pub(crate) fn push(&mut self, age: Revision, handle: Handle) {
+    pub(crate) fn push(&mut self, age: Revision, handle: Handle, is_connected: bool) {
         debug_assert!(self.row.last().is_none_or(|last| last.age < age), "ages only grow");
-        self.row.push(Waiter { age, handle, gone: false });
-        let end = self.row.len();
-        let before = self.prefix_count(end - 1) - self.prefix_count(end - lowest_bit(end));
-        self.present.push(before + 1);
+        self.row.push(Waiter { age, handle, gone: false, is_connected });
+        self.present.push(true);
+        self.connected.push(is_connected);
         self.len += 1;
     }
 
     /// Removes a waiter from any position. `false` if it was not there.
     pub(crate) fn remove(&mut self, age: Revision) -> bool {
         let Some(index) = self.index_of(age) else { return false };
+        self.set_connected_at(index, false);
         self.row[index].gone = true;
-        let mut end = index + 1;
-        while end <= self.row.len() {
-            self.present[end - 1] -= 1;
-            end += lowest_bit(end);
-        }
+        self.present.add(index, -1);
         self.len -= 1;
         if self.row.len() >= COMPACT_MIN && self.len < self.row.len() / 2 {
             self.compact();
@@ -85,10 +82,21 @@ impl Queue {
         true
     }
 
-    /// The waiter's position; 1 is next. `None` if it is not there.
+    pub(crate) fn set_connected(&mut self, age: Revision, is_connected: bool) {
+        if let Some(index) = self.index_of(age) {
+            self.set_connected_at(index, is_connected);
+        }
+    }
+
+    fn set_connected_at(&mut self, index: usize, is_connected: bool) {
+        let was_connected = core::mem::replace(&mut self.row[index].is_connected, is_connected);
+        self.connected.add(index, i32::from(is_connected) - i32::from(was_connected));
+    }
+
+    /// The waiter's position, from 1. Disconnected waiters count too. `None` if it is not there.
     pub(crate) fn place(&self, age: Revision) -> Option<u64> {
         let index = self.index_of(age)?;
-        Some(u64::from(self.prefix_count(index + 1)))
+        Some(u64::from(self.present.prefix_sum(index + 1)))
     }
 
     fn index_of(&self, age: Revision) -> Option<usize> {
@@ -96,34 +104,55 @@ impl Queue {
         (!self.row[index].gone).then_some(index)
     }
 
-    /// Number of waiters that have not left, among the first `end` elements of `row`.
-    fn prefix_count(&self, mut end: usize) -> u32 {
-        let mut count = 0;
-        while end > 0 {
-            count += self.present[end - 1];
-            end -= lowest_bit(end);
-        }
-        count
-    }
-
-    /// Number of gaps at the start of `row`, found by descending the tree.
-    fn leading_gaps(&self) -> usize {
-        let (mut end, mut step) = (0, self.row.len().checked_ilog2().map_or(0, |log| 1 << log));
-        while step > 0 {
-            if end + step <= self.row.len() && self.present[end + step - 1] == 0 {
-                end += step;
-            }
-            step /= 2;
-        }
-        end
-    }
-
     fn compact(&mut self) {
         let row = core::mem::take(&mut self.row);
         *self = Self::default();
         row.iter()
             .filter(|waiter| !waiter.gone)
-            .for_each(|waiter| self.push(waiter.age, waiter.handle));
+            .for_each(|waiter| self.push(waiter.age, waiter.handle, waiter.is_connected));
+    }
+}
+
+/// A list of zeros and ones with prefix sums. Element `i` of the vector is the sum of the last
+/// `lowest_bit(i + 1)` items of the list up to item `i`.
+#[derive(Clone, Debug, Default)]
+struct FenwickTree(Vec<u32>);
+
+impl FenwickTree {
+    fn push(&mut self, item: bool) {
+        let end = self.0.len() + 1;
+        let before = self.prefix_sum(end - 1) - self.prefix_sum(end - lowest_bit(end));
+        self.0.push(before + u32::from(item));
+    }
+
+    fn add(&mut self, index: usize, difference: i32) {
+        let mut end = index + 1;
+        while end <= self.0.len() {
+            self.0[end - 1] = self.0[end - 1].wrapping_add_signed(difference);
+            end += lowest_bit(end);
+        }
+    }
+
+    /// The sum of the first `end` items.
+    fn prefix_sum(&self, mut end: usize) -> u32 {
+        let mut sum = 0;
+        while end > 0 {
+            sum += self.0[end - 1];
+            end -= lowest_bit(end);
+        }
+        sum
+    }
+
+    /// Number of zeros at the start of the list, found by descending the tree.
+    fn leading_zeros(&self) -> usize {
+        let (mut end, mut step) = (0, self.0.len().checked_ilog2().map_or(0, |log| 1 << log));
+        while step > 0 {
+            if end + step <= self.0.len() && self.0[end + step - 1] == 0 {
+                end += step;
+            }
+            step /= 2;
+        }
+        end
     }
 }
 
@@ -142,6 +171,7 @@ mod tests {
         Push,
         Remove(prop::sample::Index),
         RemoveFirst,
+        SetConnected(prop::sample::Index, bool),
     }
 
     fn steps() -> impl Strategy<Value = Vec<Step>> {
@@ -149,13 +179,14 @@ mod tests {
             3 => Just(Step::Push),
             2 => any::<prop::sample::Index>().prop_map(Step::Remove),
             1 => Just(Step::RemoveFirst),
+            3 => any::<(prop::sample::Index, bool)>().prop_map(|(at, to)| Step::SetConnected(at, to)),
         ];
         prop::collection::vec(step, 0..300)
     }
 
     fn full(waiters: u64) -> Queue {
         let mut queue = Queue::default();
-        (0..waiters).for_each(|age| queue.push(Revision(age), Handle::new(0)));
+        (0..waiters).for_each(|age| queue.push(Revision(age), Handle::new(0), true));
         queue
     }
 
@@ -182,10 +213,11 @@ mod tests {
         #[test]
         fn a_queue_behaves_like_a_list_with_removals(steps in steps()) {
             let (mut queue, mut list) = (Queue::default(), Vec::<u64>::new());
+            let mut disconnected = alloc::collections::BTreeSet::new();
             for (age, step) in (0..).zip(steps) {
                 match step {
                     Step::Push => {
-                        queue.push(Revision(age), Handle::new(age as usize));
+                        queue.push(Revision(age), Handle::new(age as usize), true);
                         list.push(age);
                     }
                     Step::Remove(index) if !list.is_empty() => {
@@ -196,12 +228,21 @@ mod tests {
                     Step::RemoveFirst if !list.is_empty() => {
                         prop_assert!(queue.remove(Revision(list.remove(0))));
                     }
+                    Step::SetConnected(index, is_connected) if !list.is_empty() => {
+                        let age = *index.get(&list);
+                        queue.set_connected(Revision(age), is_connected);
+                        match is_connected {
+                            true => disconnected.remove(&age),
+                            false => disconnected.insert(age),
+                        };
+                    }
                     _ => prop_assert!(!queue.remove(Revision(age))),
                 }
                 prop_assert_eq!(queue.len(), list.len());
                 let gaps = queue.row.iter().take_while(|waiter| waiter.gone).count();
-                prop_assert_eq!(queue.leading_gaps(), gaps);
-                prop_assert_eq!(queue.first(), list.first().map(|age| Handle::new(*age as usize)));
+                prop_assert_eq!(queue.present.leading_zeros(), gaps);
+                let first = list.iter().find(|age| !disconnected.contains(age));
+                prop_assert_eq!(queue.first_connected(), first.map(|it| Handle::new(*it as usize)));
                 let ages: Vec<u64> = queue.iter().map(|(age, _)| age.0).collect();
                 prop_assert_eq!(&ages, &list);
                 for (place, age) in (1..).zip(&list) {

@@ -19,23 +19,24 @@ use proptest::sample::Index;
 const BASIC_BATCH: &str = "0101 ac02 06 \
     01 046c6f636b 03616e6e 616e6e20202020202020202020202020 904e 8827 01 00000000 00 \
     02 02 01 ffffffffffffffffff01 01 626f6220202020202020202020202020 01 \
-    03 046c6f636b 07 0101 00 \
-    04 616e6e20202020202020202020202020 8780808001 00000000 00 \
+    03 046c6f636b 07 0101 00 00 \
+    04 616e6e20202020202020202020202020 8780808001 00000000 00 00 \
     05 \
     06 80897a a08d06 80c2d72f 80c2d72f e807 80b89929 e0d403 c0843d fa01 8002 80dddb01 80808040 \
     07 a08d06 80c2d72f 80c2d72f e807 80b89929 e0d403 c0843d fa01 8002 80dddb01 80808040";
 
 /// Golden bytes for the optional features: claim options, `work_stopped`, notes, `ReleaseRest`,
-/// `Withdraw` and `Revoke`.
-const EXTENDED_BATCH: &str = "0101 ac02 09 \
+/// `Withdraw`, `Disconnect` and `Revoke`.
+const EXTENDED_BATCH: &str = "0101 ac02 0a \
     01 046c6f636b 03616e6e 616e6e20202020202020202020202020 904e 00 01 00000000 \
     01 03 05 c0843d 026869 \
     01 046c6f636b 03616e6e 616e6e20202020202020202020202020 904e 00 01 00000000 00 \
-    03 046c6f636b 07 0101 00 \
-    04 616e6e20202020202020202020202020 01 00000000 01 \
+    03 046c6f636b 07 0101 00 00 \
+    04 616e6e20202020202020202020202020 01 00000000 01 01 \
     07 616e6e20202020202020202020202020 026869 09 01 01 01 02612f \
     08 046c6f636b 07 01 ac02 \
-    09 616e6e20202020202020202020202020 0107 \
+    09 616e6e20202020202020202020202020 \
+    0b 616e6e20202020202020202020202020 07 \
     0a 046c6f636b 07 \
     01 046c6f636b 03616e6e 616e6e20202020202020202020202020 904e 00 01 00000000 02 01 00 00 e0a712";
 
@@ -52,7 +53,13 @@ fn extended_batch() -> Batch {
         Command::Acquire(Acquire { terms, ..acquire_request("ann") }),
         acquire("ann"),
         release("lock", 7),
-        Command::Cancel { request, caller, work_stopped: true, connection: Default::default() },
+        Command::Cancel {
+            request,
+            caller,
+            work_stopped: true,
+            is_abandoned: true,
+            connection: Default::default(),
+        },
         Command::SetNote {
             request,
             note: note("hi"),
@@ -60,7 +67,8 @@ fn extended_batch() -> Batch {
             author: Some(Author { caller, may_hold: vec!["a/".into()] }),
         },
         continue_forced_release(&stopped(force("lock", 7)), Revision(300)),
-        Command::Withdraw { request, silent_after: Some(Revision(7)) },
+        Command::Withdraw { request },
+        Command::Disconnect { request, last_request: Revision(7) },
         revoke("lock", 7),
         with_hold_at_least(300_000, acquire("ann")),
     ];
@@ -108,7 +116,7 @@ fn the_snapshot_format_of_version_1_is_stable() {
         046c6f636b 03616e6e 616e6e20202020202020202020202020 01 00000000 01 904e 904e f855 \
         02 01 e807 00 \
         046c6f636b 03626f62 626f6220202020202020202020202020 01 00000000 03 904e 904e f855 \
-        01 e807 b0ea01 03 00 \
+        01 e807 b0ea01 03 00 00 \
         01 \
         65766520202020202020202020202020 02 e807 01 00000000 00 \
         01 01";
@@ -123,7 +131,7 @@ fn unknown_command_tags_are_refused() {
         .flat_map(|batch| &batch.commands)
         .map(|command| encode_commands(DataVersion::NEWEST, std::slice::from_ref(command))[3])
         .collect();
-    assert!(known.iter().copied().eq(1..=10));
+    assert!(known.iter().copied().eq(1..=11));
     let unknown = (0..=u8::MAX).filter(|byte| !known.contains(byte));
     for byte in unknown {
         let refused = decode_commands(&[2, 1, 1, byte]).expect_err("no such kind");
@@ -190,6 +198,7 @@ fn every_outcome() -> Vec<Outcome> {
         proof: None,
         is_foreign: false,
         is_revoked: false,
+        is_disconnected: false,
     };
     let by = HeldBy {
         holder: holder.clone(),
@@ -294,7 +303,7 @@ fn the_encoding_of_outcomes_and_claims_is_stable() {
     };
     let outcomes = encode_outcomes(DataVersion::OLDEST, &every_outcome());
     let snapshot = busy_state().snapshot();
-    assert_eq!([hash(&outcomes), hash(&snapshot)], [6183699730114332070, 1074150730710791508]);
+    assert_eq!([hash(&outcomes), hash(&snapshot)], [6183699730114332070, 13588499247712860217]);
 }
 
 /// A small change to a document. The result may still be valid.

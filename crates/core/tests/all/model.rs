@@ -6,7 +6,8 @@ use crate::support::history::History;
 use crate::support::model::{Model, token_of};
 use leasehold_core::{
     Acquire, Answer, ApplyResult, Batch, Command, DataVersion, EventKind, LeaseState, Renew,
-    Settings, SettingsChange, decode_commands, decode_outcomes, encode_commands, encode_outcomes,
+    Settings, SettingsChange, Standing, decode_commands, decode_outcomes, encode_commands,
+    encode_outcomes,
 };
 use leasehold_types::{
     Caller, ClaimOptions, FencingToken, HoldTime, Holder, LeaseKind, LeaseTime, LeaseTtl,
@@ -28,7 +29,9 @@ enum Action {
     Cancel { which: Pick, caller: u64, work_stopped: bool },
     SetNote { which: Pick, note: u8, sequence: u64 },
     CancelUnknown { caller: u64 },
-    Withdraw { which: Pick, revisions_ago: Option<u64> },
+    Withdraw { which: Pick },
+    Disconnect { which: Pick, revisions_ago: u64 },
+    Reconnect { which: Index, caller: u64 },
     Configure { which: u8, value: u64, is_old: bool },
     Pulse,
 }
@@ -128,8 +131,10 @@ fn action() -> impl Strategy<Value = Action> {
         1 => caller().prop_map(|caller| Action::CancelUnknown { caller }),
         1 => (0..10_u8, 1..50_u64, prop::bool::weighted(0.2))
             .prop_map(|(which, value, is_old)| Action::Configure { which, value, is_old }),
-        2 => (pick(), proptest::option::weighted(0.8, 0..12_u64))
-            .prop_map(|(which, revisions_ago)| Action::Withdraw { which, revisions_ago }),
+        1 => pick().prop_map(|which| Action::Withdraw { which }),
+        3 => (any::<Index>(), 0..5_u64).prop_map(|(which, caller)| Action::Reconnect { which, caller }),
+        4 => (pick(), 0..12_u64)
+            .prop_map(|(which, revisions_ago)| Action::Disconnect { which, revisions_ago }),
         1 => Just(Action::Pulse),
     ]
 }
@@ -199,13 +204,21 @@ struct Coverage {
     in_lock_delay: u64,
     revoked_readers: u64,
     renewals_after_revocation: u64,
+    free_with_waiters: u64,
+    reconnections: u64,
+    /// Slots that were granted beside the lease of a claim that came later.
+    slots_after_a_skip: u64,
 }
 
 impl Coverage {
     fn least(self) -> u64 {
         let Self { shared_with_others, slots, slots_from_the_queue, in_lock_delay, .. } = self;
         let revoked = self.revoked_readers.min(self.renewals_after_revocation);
-        shared_with_others.min(slots).min(slots_from_the_queue).min(in_lock_delay).min(revoked)
+        // These two states are rare, because they need several events on one resource.
+        let rare = (2 * self.free_with_waiters).min(10 * self.slots_after_a_skip);
+        let skipped = self.reconnections.min(rare);
+        let kinds = shared_with_others.min(slots).min(slots_from_the_queue);
+        kinds.min(in_lock_delay).min(revoked).min(skipped)
     }
 
     fn add(&mut self, other: Self) {
@@ -215,6 +228,9 @@ impl Coverage {
         self.in_lock_delay += other.in_lock_delay;
         self.revoked_readers += other.revoked_readers;
         self.renewals_after_revocation += other.renewals_after_revocation;
+        self.free_with_waiters += other.free_with_waiters;
+        self.reconnections += other.reconnections;
+        self.slots_after_a_skip += other.slots_after_a_skip;
     }
 }
 
@@ -284,6 +300,7 @@ impl Scenario {
         prop_assert_eq!(self.original.claims_len(), self.model.claims.len());
         prop_assert_eq!(self.original.ended_len(), self.model.ended.len());
         self.history.watch(&applied, &self.original);
+        self.check_reads()?;
 
         let snapshot = self.original.snapshot();
         prop_assert_eq!(&frozen.encode(), &before, "a frozen state sees no later change");
@@ -306,6 +323,25 @@ impl Scenario {
         Ok(())
     }
 
+    /// Checks that the first lease of a resource has its smallest token, which a prune relies on,
+    /// and that pages of one claim list each claim once.
+    fn check_reads(&self) -> Result<(), TestCaseError> {
+        for view in self.restored.list("", None, 10) {
+            let claims = self.model.claims.iter().filter(|claim| claim.resource == view.resource);
+            let smallest = claims.filter_map(token_of).min().map(|token| Standing::Held { token });
+            prop_assert_eq!(view.lease.map(|lease| lease.claim.standing), smallest);
+        }
+        let (mut listed, mut start) = (0, None);
+        while {
+            let (items, next) = self.restored.list_claims("", None, start.as_ref(), 1);
+            (listed, start) = (listed + items.len(), next);
+            start.is_some()
+        } {}
+        let anonymous = self.model.claims.iter().filter(|claim| !claim.caller.is_principal());
+        prop_assert_eq!(listed, anonymous.count());
+        Ok(())
+    }
+
     fn record_coverage(&mut self, applied: &ApplyResult) {
         let at_once = |request| {
             applied.outcomes.iter().any(|outcome| {
@@ -321,8 +357,19 @@ impl Scenario {
             let is_revoked = matches!(event.kind, EventKind::Revoked { .. });
             self.coverage.revoked_readers +=
                 u64::from(is_revoked && event.lease_kind == LeaseKind::Shared);
+            self.coverage.reconnections += u64::from(event.kind == EventKind::Reconnected);
             let EventKind::Granted { .. } = event.kind else { continue };
             self.coverage.slots += u64::from(event.slot.is_some());
+            let arrival = |request| self.requests.iter().position(|it| it.request == request);
+            let mut older_leases =
+                self.model.claims.iter().take_while(|it| it.request != event.request);
+            let was_skipped = event.slot.is_some()
+                && older_leases.any(|it| {
+                    it.resource == event.resource
+                        && it.lease.is_some()
+                        && arrival(it.request) > arrival(event.request)
+                });
+            self.coverage.slots_after_a_skip += u64::from(was_skipped);
             let from_queue = event.slot.is_some() && !at_once(event.request);
             self.coverage.slots_from_the_queue += u64::from(from_queue);
             let shares = self
@@ -333,6 +380,8 @@ impl Scenario {
         }
         let listed = self.original.list("", None, 10);
         self.coverage.in_lock_delay += u64::from(listed.iter().any(|view| view.in_lock_delay > 0));
+        self.coverage.free_with_waiters +=
+            u64::from(listed.iter().any(|view| view.holders + view.in_lock_delay == 0));
     }
 
     fn resolve_timestamp(&self, stamp: &TimestampChoice) -> LeaseTime {
@@ -376,7 +425,8 @@ impl Scenario {
                 let resource = if *elsewhere { "elsewhere" } else { &resource };
                 let resource = ResourceName::new(resource).expect("a name");
                 let (caller, work_stopped) = (caller.map(caller_of), *work_stopped);
-                Command::Release { resource, token, caller, work_stopped }
+                let is_abandoned = token.get() % 2 == 0;
+                Command::Release { resource, token, caller, work_stopped, is_abandoned }
             }
             Action::Cancel { which, caller, work_stopped } => {
                 let (caller, work_stopped) = (caller_of(*caller), *work_stopped);
@@ -384,6 +434,7 @@ impl Scenario {
                     request: self.request(which),
                     caller,
                     work_stopped,
+                    is_abandoned: self.requests.len().is_multiple_of(2),
                     connection: Default::default(),
                 }
             }
@@ -402,6 +453,7 @@ impl Scenario {
                     caller,
                     work_stopped: false,
                     connection: leasehold_types::ConnectionTag(self.unknown_ids % 3),
+                    is_abandoned: false,
                 }
             }
             Action::Revoke { which, elsewhere } => {
@@ -410,11 +462,23 @@ impl Scenario {
                 Command::Revoke { resource: resource.expect("a name"), token }
             }
             Action::Configure { which, value, is_old } => self.configure(*which, *value, *is_old),
-            Action::Withdraw { which, revisions_ago } => Command::Withdraw {
-                request: self.request(which),
-                silent_after: revisions_ago
-                    .map(|ago| Revision(self.model.revision.saturating_sub(ago))),
-            },
+            Action::Withdraw { which } => Command::Withdraw { request: self.request(which) },
+            Action::Disconnect { which, revisions_ago } => {
+                let waiting = Vec::from_iter(self.model.claims.iter().filter(|it| it.waits()));
+                let request = match which {
+                    Pick::Live(index) if !waiting.is_empty() => index.get(&waiting).request,
+                    _ => self.request(which),
+                };
+                let last_request = Revision(self.model.revision.saturating_sub(*revisions_ago));
+                Command::Disconnect { request, last_request }
+            }
+            // Caller 0 is the node, whose renewal must not clear the mark.
+            Action::Reconnect { which, caller } => {
+                let marked = self.model.claims.iter().filter(|claim| claim.is_disconnected);
+                let mut requests = Vec::from_iter(marked.map(|claim| claim.request));
+                requests.truncate(1 + which.index(3));
+                Command::Renew(Renew { tokens: Vec::new(), requests, caller: caller_of(*caller) })
+            }
             Action::Pulse => Command::Pulse,
         }
     }
@@ -521,7 +585,7 @@ fn count_effective_commands(batch: &Batch, applied: &ApplyResult, was_due: bool)
             Answer::Released { was_held } => *was_held,
             Answer::Cancelled { ended } => ended.is_some(),
             Answer::ReleasedPart { .. } => true,
-            Answer::Configured { done } => *done,
+            Answer::Configured { done } | Answer::Disconnected { done } => *done,
             Answer::Pulsed => was_due,
             Answer::Refused(_) | Answer::Forbidden(_) => false,
         }
@@ -571,7 +635,7 @@ fn the_state_machine_matches_the_reference_model() {
     assert!(commands >= 200_000, "only {commands} commands");
     assert!(effective * 10 >= commands * 3, "only {effective} of {commands} commands did anything");
     assert!(left >= 1_000, "only {left} batches reached the expiry limit");
-    assert!(totals.coverage.least() >= 1_000, "{:?}", totals.coverage);
+    assert!(totals.coverage.least() >= 500, "{:?}", totals.coverage);
     assert_eq!(exhausted, 0);
 }
 

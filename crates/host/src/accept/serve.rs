@@ -295,6 +295,13 @@ fn parse_grpc_timeout(headers: &HeaderMap) -> Option<Duration> {
     unit.checked_mul(number.parse().ok()?)
 }
 
+/// The time limit that the client has set for a unary call, over gRPC or HTTP/JSON.
+pub fn timeout_of<T>(request: &tonic::Request<T>) -> Option<Duration> {
+    let headers: &HeaderMap = request.metadata().as_ref();
+    let connect = || headers.get("connect-timeout-ms")?.to_str().ok()?.parse().ok();
+    connect().map(Duration::from_millis).or_else(|| parse_grpc_timeout(headers))
+}
+
 /// Only HTTP/2 requests count as gRPC, because a web page could otherwise reach the admin API over
 /// HTTP/1.1.
 fn is_grpc<B>(request: &Request<B>) -> bool {

@@ -1,28 +1,38 @@
 //! The unary Acquire call. Unlike an Acquire on a session, it waits until its claim is granted. It
 //! succeeds only with a lease.
 
+use std::time::Duration;
+
 use leasehold_access::rpcs;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::{Problem, lease_from_answer};
 use leasehold_core::{Answer, Command, Outcome};
 use leasehold_host::{CallInfo, Context};
+use leasehold_raft::Proposal;
 use leasehold_types::{
-    ClaimAnswer, EndReason, Event, EventKind, Fault, LeaseTime, LeaseTtl, Refusal, Renew, Revision,
-    Standing,
+    AccessRefusal, ClaimAnswer, EndReason, Event, EventKind, Fault, LeaseTime, LeaseTtl, Refusal,
+    Renew, Revision, Standing,
 };
+use tokio::time::Instant;
 
-use crate::disconnects::{Waiter, withdraw_later};
+use crate::disconnects::{self, Waiter};
 use crate::hub::Subscriber;
 use crate::pipeline::{Pipeline, unexpected};
 use crate::waiting::WaitOutcome;
 
-/// Like [`Pipeline::command`], and then waits for the grant.
+/// A call that is closed within this time before its deadline has reached the deadline, because the
+/// client starts its timer before the node does. It is at most a tenth of the call's timeout.
+const DEADLINE_TOLERANCE: Duration = Duration::from_millis(200);
+
+/// Like [`Pipeline::command`], and then waits for the grant. `timeout` is the client's time limit
+/// for this call.
 pub(crate) async fn acquire(
     pipeline: &Pipeline,
     mut context: Context,
     request: pb::AcquireRequest,
+    timeout: Option<Duration>,
 ) -> Result<pb::AcquireResponse, Problem> {
-    let answer = acquire_and_wait(pipeline, &mut context, request).await;
+    let answer = acquire_and_wait(pipeline, &mut context, request, timeout).await;
     pipeline.monitor.count(&rpcs::ACQUIRE, context.client(), answer.as_ref().err());
     answer
 }
@@ -31,12 +41,16 @@ async fn acquire_and_wait(
     pipeline: &Pipeline,
     context: &mut Context,
     request: pb::AcquireRequest,
+    timeout: Option<Duration>,
 ) -> Result<pb::AcquireResponse, Problem> {
     let command = pipeline.before_log(context, request)?;
     let may_wait = matches!(&command, Command::Acquire(acquire) if !acquire.wait.is_none());
     let permit = may_wait.then(|| pipeline.admission.permit_waiting(context)).transpose()?;
     let began = pipeline.node.runtime().now();
-    let outcome = pipeline.commit(context, command).await;
+    let deadline = timeout.and_then(|it| began.checked_add(it - DEADLINE_TOLERANCE.min(it / 10)));
+    let call = context.call.clone();
+    let mut guard = DisconnectGuard { pipeline, call, deadline, proposal: None, waiter: None };
+    let outcome = guard.commit(context, command).await;
     // The wait for the resource is not part of the call's latency.
     pipeline.monitor.time(&rpcs::ACQUIRE, pipeline.node.runtime().now() - began);
     let Outcome { answer, at, mut revision } = outcome?;
@@ -45,8 +59,6 @@ async fn acquire_and_wait(
         // A call without `wait` has no permit yet, but can reuse the request id of a waiting claim.
         let permit = permit.map_or_else(|| pipeline.admission.permit_waiting(context), Ok);
         let _permit = permit.map_err(|full| outcome_unknown(&full))?;
-        let (call, waiter) = (context.call.clone(), Some((claim.request, revision)));
-        let mut guard = DisconnectGuard { pipeline, call, waiter };
         // Boxed, because this future is large and most calls do not need it.
         let grant = Box::pin(wait_for_grant(pipeline, context, claim, at, revision)).await;
         guard.waiter = None;
@@ -61,18 +73,48 @@ async fn acquire_and_wait(
     })
 }
 
-/// Withdraws the claim of a waiting call that is dropped before its response.
+/// Marks the waiting claim of a call as disconnected, if the call is dropped before its response.
 struct DisconnectGuard<'a> {
     pipeline: &'a Pipeline,
     call: CallInfo,
+    /// A call that ends after this time is a finished poll, so another poll probably follows.
+    deadline: Option<Instant>,
+    /// The call's command, until it has an outcome.
+    proposal: Option<Proposal>,
     waiter: Option<Waiter>,
+}
+
+impl DisconnectGuard<'_> {
+    /// Like [`Pipeline::commit`], but keeps track of the claim.
+    async fn commit(&mut self, context: &Context, command: Command) -> Result<Outcome, Problem> {
+        let proposal = self.pipeline.node.propose(context.source(), command)?;
+        let outcome = self.proposal.insert(proposal).await;
+        self.proposal = None;
+        let outcome = outcome?;
+        self.waiter = disconnects::waiters_in(&outcome).next();
+        self.pipeline.after_log(context, outcome, 0, 0, |_, _| {}).await
+    }
 }
 
 impl Drop for DisconnectGuard<'_> {
     fn drop(&mut self) {
-        if let Some(waiter) = self.waiter {
-            withdraw_later(self.pipeline, &self.call, waiter);
+        let (proposal, waiter) = (self.proposal.take(), self.waiter);
+        if proposal.is_none() && waiter.is_none() {
+            return;
         }
+        let node = &self.pipeline.node;
+        let is_poll = self.deadline.is_some_and(|deadline| node.runtime().now() >= deadline);
+        let pause = is_poll.then(|| node.runtime().sleep(disconnects::time_for_next_poll(node)));
+        self.pipeline.disconnects.mark_when(&self.call, async move {
+            let waiter = match proposal {
+                Some(proposal) => disconnects::waiters_in(&proposal.await.ok()?).next()?,
+                None => waiter?,
+            };
+            if let Some(pause) = pause {
+                pause.await;
+            }
+            Some(waiter)
+        });
     }
 }
 
@@ -93,7 +135,11 @@ async fn wait_for_grant(
         tokio::select! {
             biased;
             Some(event) = event_receiver.events.recv() => match event.kind {
-                EventKind::Queued { .. } | EventKind::NoteSet { .. } | EventKind::Revoked { .. } => {}
+                EventKind::Queued { .. }
+                | EventKind::Reconnected
+                | EventKind::NoteSet { .. }
+                | EventKind::Revoked { .. } => {}
+                EventKind::Disconnected => return Err(must_reconnect()),
                 EventKind::Granted { token, ttl, deadline } => {
                     let renewed = renew_to_full_ttl(pipeline, context, &event, ttl).await;
                     // If the renewal fails, the previous deadline is still valid.
@@ -112,16 +158,25 @@ async fn wait_for_grant(
                     return Err(refusal_for_end(why).into())
                 }
                 Ok(WaitOutcome::Gone(refusal)) => return Err(refusal.into()),
+                Ok(WaitOutcome::Disconnected) => return Err(must_reconnect()),
                 Ok(WaitOutcome::Unreachable(fault)) => return Err(outcome_unknown(&fault)),
                 Err(_) => return Err(outcome_unknown(&Fault::ShuttingDown)),
             },
             () = context.rules_changed() => {
-                if let Err(refusal) = context.authorize(&rpcs::ACQUIRE, claim.resource.as_str()) {
-                    let outcome = async { pipeline.withdraw(context, claim.request)?.await };
-                    let answer = outcome.await.map_err(|fault| outcome_unknown(&fault))?.answer;
-                    // Otherwise the claim was granted or ended meanwhile. Its event follows.
-                    if matches!(answer, Answer::Cancelled { ended: Some(_) }) {
+                match context.authorize(&rpcs::ACQUIRE, claim.resource.as_str()) {
+                    Ok(()) => {}
+                    // The client may come back with a new bearer token.
+                    Err(refusal @ AccessRefusal::NotAuthenticated { .. }) => {
+                        pipeline.disconnects.mark(&context.call, (claim.request, after));
                         return Err(refusal.into());
+                    }
+                    Err(refusal) => {
+                        let outcome = async { pipeline.withdraw(context, claim.request)?.await };
+                        let answer = outcome.await.map_err(|fault| outcome_unknown(&fault))?.answer;
+                        // Otherwise the claim was granted or ended meanwhile. Its event follows.
+                        if matches!(answer, Answer::Cancelled { ended: Some(_) }) {
+                            return Err(refusal.into());
+                        }
                     }
                 }
             }
@@ -159,6 +214,13 @@ fn refusal_for_end(why: EndReason) -> Refusal {
     }
 }
 
+/// The error for a call whose claim is marked as disconnected, because another call for the claim
+/// was closed. The call must end, because only a request of the client clears the mark.
+fn must_reconnect() -> Problem {
+    let why = "another call for this claim was closed; retry to keep the claim's position".into();
+    Fault::OutcomeUnknown { why }.into()
+}
+
 /// Reports any fault as an unknown outcome, because the claim is queued and may still be granted.
 fn outcome_unknown(fault: &Fault) -> Problem {
     let why = format!("the claim may still be granted, but this node cannot wait for it: {fault}");
@@ -167,8 +229,6 @@ fn outcome_unknown(fault: &Fault) -> Problem {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use futures_util::future::BoxFuture;
     use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
     use leasehold_api::{answer_from_lease, duration_from_ms};
@@ -225,8 +285,11 @@ mod tests {
     async fn grant_without_renewal(node_stops: bool) -> ClaimAnswer {
         let directory = tempfile::tempdir().expect("a directory");
         let (node, mut client, [hub, _waiting_room]) = start(&directory).await;
-        let cancel =
-            |id| pb::CancelRequest { request_id: acquire(id).request_id, work_stopped: false };
+        let cancel = |id| pb::CancelRequest {
+            request_id: acquire(id).request_id,
+            work_stopped: false,
+            is_abandoned: false,
+        };
         let mut waiter = client.clone();
         let grant = async {
             let queue =

@@ -341,7 +341,13 @@ async fn release_in_steps(
     token: FencingToken,
     work_stopped: bool,
 ) -> Result<pb::ForceReleaseResponse, Problem> {
-    let first = Command::Release { resource: resource.clone(), token, caller: None, work_stopped };
+    let first = Command::Release {
+        resource: resource.clone(),
+        token,
+        caller: None,
+        work_stopped,
+        is_abandoned: false,
+    };
     let mut outcome = pipeline.commit(context, first).await?;
     if let Answer::Released { was_held: false } = outcome.answer {
         return Err(Refusal::NotHolder { token }.into());

@@ -61,8 +61,9 @@ impl LeaseCommand for pb::ReleaseRequest {
     type Response = pb::ReleaseResponse;
 
     fn decode(self, _: &Pipeline, context: &Context) -> Result<Command, BadField> {
-        let CheckedRelease { resource, token, work_stopped } = self.try_into()?;
-        Ok(Command::Release { resource, token, caller: Some(context.caller()), work_stopped })
+        let CheckedRelease { resource, token, work_stopped, is_abandoned } = self.try_into()?;
+        let caller = Some(context.caller());
+        Ok(Command::Release { resource, token, caller, work_stopped, is_abandoned })
     }
 
     fn encode(answer: &Answer, Revision(revision): Revision) -> Option<Self::Response> {
@@ -76,9 +77,9 @@ impl LeaseCommand for pb::CancelRequest {
     type Response = pb::CancelResponse;
 
     fn decode(self, pipeline: &Pipeline, context: &Context) -> Result<Command, BadField> {
-        let CheckedCancel { request, work_stopped } = self.try_into()?;
+        let CheckedCancel { request, work_stopped, is_abandoned } = self.try_into()?;
         let (caller, connection) = (context.caller(), pipeline.connection_tag(context));
-        Ok(Command::Cancel { request, caller, connection, work_stopped })
+        Ok(Command::Cancel { request, caller, connection, work_stopped, is_abandoned })
     }
 
     fn encode(answer: &Answer, Revision(revision): Revision) -> Option<Self::Response> {

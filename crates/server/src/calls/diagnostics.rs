@@ -181,6 +181,7 @@ fn live_claims(
             end_ms: times.time_of(deadline),
             ttl_ms: claim.ttl.as_ms(),
             is_revoked: claim.is_revoked,
+            is_disconnected: claim.is_disconnected,
             ..Default::default()
         }
     };

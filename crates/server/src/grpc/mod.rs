@@ -12,7 +12,7 @@ use leasehold_api::pb::admin::v1::diagnostics_service_server::{
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::cluster_service_server::{ClusterService, ClusterServiceServer};
 use leasehold_api::pb::lease::v1::lease_service_server::{LeaseService, LeaseServiceServer};
-use leasehold_host::Routes;
+use leasehold_host::{Routes, timeout_of};
 use leasehold_limits::table::MESSAGE_BYTES;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -69,8 +69,8 @@ routes! {
     type SessionStream = session::ReplyStream;
 
     async fn acquire(&self, request: Request<pb::AcquireRequest>) -> Reply<pb::AcquireResponse> {
-        let context = self.0.protection.context(&request);
-        Ok(Response::new(acquire(&self.0, context, request.into_inner()).await?))
+        let (context, timeout) = (self.0.protection.context(&request), timeout_of(&request));
+        Ok(Response::new(acquire(&self.0, context, request.into_inner(), timeout).await?))
     }
 
     async fn renew(&self, request: Request<pb::RenewRequest>) -> Reply<pb::RenewResponse> {

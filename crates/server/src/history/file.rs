@@ -153,6 +153,7 @@ mod tests {
             late_renewal_ms: 9,
             note: String::new(),
             is_revoked: true,
+            is_disconnected: false,
         };
         assert_eq!(record(&saved).expect("a valid record").to_wire(|at| at.0), saved);
     }

@@ -35,8 +35,8 @@ const PAUSE_MIN: Duration = Duration::from_secs(1);
 const LATENCY_MIN: Duration = Duration::from_millis(250);
 /// The time in which a follower usually notices that its leader is gone.
 const LEADER_LOSS_DETECTION_MS: u64 = 2_000;
-/// In addition to `history_records_max` released leases, the history keeps `history_records_max /
-/// LOST_LEASES_DIVISOR` expired, revoked and force-released leases.
+/// In addition to `history_records_max` released and abandoned leases, the history keeps
+/// `history_records_max / LOST_LEASES_DIVISOR` expired, revoked and force-released leases.
 const LOST_LEASES_DIVISOR: usize = 20;
 
 /// A lease that has ended.
@@ -83,6 +83,7 @@ pub(crate) fn end_of_lease(event: &Event) -> Option<(FencingToken, ClaimState)> 
     let EventKind::Ended { token: Some(token), why } = event.kind else { return None };
     let state = match why {
         EndReason::Forced => ClaimState::Forced,
+        _ if event.details.was_abandoned => ClaimState::Abandoned,
         EndReason::Released | EndReason::Cancelled => ClaimState::Released,
         EndReason::Expired | EndReason::WaitOver => ClaimState::Expired,
     };
@@ -379,7 +380,7 @@ fn push_bounded<T>(queue: &mut VecDeque<T>, item: T) {
 impl Record {
     /// Whether the lease ended against its holder's will.
     fn is_incident(&self) -> bool {
-        self.state != ClaimState::Released || self.is_revoked
+        !matches!(self.state, ClaimState::Released | ClaimState::Abandoned) || self.is_revoked
     }
 
     fn to_wire(&self, time_of: impl Fn(LeaseTime) -> u64) -> pb::ClaimRecord {
@@ -400,6 +401,7 @@ impl Record {
             late_renewal_ms: self.late_renewal_ms.into(),
             note: String::new(),
             is_revoked: self.is_revoked,
+            is_disconnected: false,
         }
     }
 }

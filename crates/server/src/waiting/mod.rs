@@ -44,6 +44,8 @@ pub(crate) enum WaitOutcome {
         /// The revision just after the renewal.
         revision: Revision,
     },
+    /// The claim is marked as disconnected. The event of the mark was lost or is late.
+    Disconnected,
     /// The claim does not exist any more.
     Gone(Refusal),
     /// The claim could not be renewed for so long that the client should try another node.
@@ -148,6 +150,7 @@ impl Task {
         };
         for (request, item) in claims.into_iter().zip(items) {
             let verdict = match item {
+                Ok(ClaimAnswer { is_disconnected: true, .. }) => WaitOutcome::Disconnected,
                 Ok(ClaimAnswer { standing: Standing::Waiting { .. }, .. }) => {
                     self.schedule.on_renewed(self.node.runtime().now(), request);
                     continue;
@@ -262,6 +265,7 @@ mod tests {
             caller: Caller::NODE,
             work_stopped: false,
             connection: Default::default(),
+            is_abandoned: false,
         };
         let cancelled = node.propose(Source::NODE, cancel(first.request)).expect("room");
         within(cancelled).await.expect("cancelled");
@@ -307,22 +311,26 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_renewal_by_the_node_does_not_prevent_the_withdrawal_after_a_disconnect() {
+    async fn a_renewal_by_the_node_neither_prevents_nor_clears_the_mark_of_a_disconnect() {
         let directory = tempfile::tempdir().expect("a directory");
         let node = node(directory.path()).await;
         let (_room, mut task) = WaitingRoom::new(node.clone(), Duration::from_secs(60));
         claim(&node, 1).await;
         let claim = ClaimAnswer { valid_for_ms: 0, ..claim(&node, 2).await };
         let revision = node.query(|state| state.revision()).await.expect("the node runs");
-        let withdraw = Command::Withdraw { request: claim.request, silent_after: Some(revision) };
+        let disconnect = Command::Disconnect { request: claim.request, last_request: revision };
         let (verdict, _receiver) = oneshot::channel();
-        task.on_arrival(Arrival { caller: Caller::principal(7), claim, verdict });
+        task.on_arrival(Arrival { caller: Caller::principal(7), claim: claim.clone(), verdict });
         within(node.runtime().sleep_until_some(task.schedule.next_due())).await;
         task.renew_due_claims();
         within(task.under_way.next()).await.expect("a renewal").1.expect("an outcome");
 
-        let outcome = within(node.propose(Source::NODE, withdraw).expect("room")).await;
-        assert_eq!(outcome.expect("an outcome").answer, Answer::Cancelled { ended: Some(None) });
+        let outcome = within(node.propose(Source::NODE, disconnect).expect("room")).await;
+        assert_eq!(outcome.expect("an outcome").answer, Answer::Disconnected { done: true });
+        let (room, task) = WaitingRoom::new(node.clone(), Duration::from_secs(60));
+        tokio::spawn(task.run());
+        let verdict = within(room.keep_alive(Caller::principal(7), claim).await).await;
+        assert!(matches!(verdict, Ok(WaitOutcome::Disconnected)), "{verdict:?}");
         node.shutdown().await;
     }
 

@@ -120,8 +120,6 @@ async fn a_retry_on_another_node_resumes_the_claim_of_a_broken_call() {
     let (first, second) = (request.clone(), request.clone());
     let broken = tokio::spawn(async move { through_b.acquire(first).await });
     wait_for_queue_length(&holder, "r", 1).await;
-    // Connects first, because node B withdraws the claim unless the retry arrives within 2 s.
-    get(&mut through_c, "r").await;
     let kept = tokio::spawn(async move { granted(&mut through_c, second).await });
     broken.abort();
     assert!(broken.await.expect_err("aborted").is_cancelled());

@@ -120,6 +120,7 @@ async fn follow(cluster: &Cluster, cluster_id: &str, case: Case) {
             request_id: Default::default(),
             kind,
             slots,
+            is_disconnected: false,
         };
         assert_eq!(queue, [waiting]);
         release(&mut client.clone(), rival).await;
@@ -194,11 +195,16 @@ async fn follow(cluster: &Cluster, cluster_id: &str, case: Case) {
     let (claim, name) = (claim_number(&request_id), resource.clone());
     match end {
         End::Release => {
-            let release = pb::ReleaseRequest { resource: name, token, work_stopped };
+            let release =
+                pb::ReleaseRequest { resource: name, token, work_stopped, is_abandoned: false };
             send(&client, &mut session, Command::Release(release)).await;
         }
         End::Cancel => {
-            let cancel = pb::CancelRequest { request_id: request_id.clone(), work_stopped };
+            let cancel = pb::CancelRequest {
+                request_id: request_id.clone(),
+                work_stopped,
+                is_abandoned: false,
+            };
             send(&client, &mut session, Command::Cancel(cancel)).await;
         }
         End::Force => {

@@ -62,16 +62,12 @@ async fn an_evicted_client_keeps_its_place_in_the_queue() {
             (client, session)
         };
         let (_connection, mut evicted) = enqueue("evicted").await;
-        let (mut client, closed) = enqueue("closed").await;
+        let (client, closed) = enqueue("closed").await;
         while let Ok(Some(_)) = evicted.next().await {}
-        // This session ends after the evicted one. So if the node withdrew both claims, the claim
-        // "evicted" would leave the queue first.
+        // This session ends after the evicted one. So if the node marked both claims, the claim
+        // "evicted" would be marked first.
         closed.close().await;
-        let queue = eventually("a claim is withdrawn", async || {
-            Some(get(&mut client, "r").await.queue).filter(|queue| queue.len() < 2)
-        })
-        .await;
-        assert_eq!(queue.first().map(|it| it.holder.as_str()), Some("evicted"));
+        wait_for_disconnected(&client, "r", &["closed"]).await;
     }
 }
 
@@ -102,9 +98,18 @@ async fn a_client_can_renew_and_release_after_its_hold_permission_is_revoked() {
     assert!(renews(&mut holder, token).await);
     let refused = holder.ask(Command::Acquire(Box::new(acquire_long("t")))).await;
     assert_eq!(failure_of(refused).reason(), "NOT_ALLOWED");
-    let release = pb::ReleaseRequest { resource: "r".into(), token, work_stopped: false };
+    let release = pb::ReleaseRequest {
+        resource: "r".into(),
+        token,
+        work_stopped: false,
+        is_abandoned: false,
+    };
     assert!(client.release(release).await.unwrap().into_inner().was_held);
-    let cancel = pb::CancelRequest { request_id: claim.request_id, work_stopped: false };
+    let cancel = pb::CancelRequest {
+        request_id: claim.request_id,
+        work_stopped: false,
+        is_abandoned: false,
+    };
     assert!(client.cancel(cancel).await.unwrap().into_inner().was_live);
 }
 

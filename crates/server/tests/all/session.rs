@@ -126,7 +126,7 @@ async fn the_welcome_message_includes_the_leader_and_the_request_id_retention() 
 }
 
 #[tokio::test]
-async fn a_disconnect_ends_only_the_waiting_claims_whose_last_request_was_on_that_connection() {
+async fn a_disconnect_marks_only_the_waiting_claims_whose_last_request_was_on_that_connection() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.lease(0);
     let named = |holder: &str| pb::AcquireRequest { holder: holder.into(), ..acquire_waiting("r") };
@@ -149,12 +149,57 @@ async fn a_disconnect_ends_only_the_waiting_claims_whose_last_request_was_on_tha
     drop(old);
     call.abort();
 
-    // The claim "dead" was renewed last, and all claims have the same ttl. So if it leaves the
-    // queue before the live claims, it was withdrawn and has not just expired.
-    wait_for_queue_length(&client, "r", 2).await;
+    wait_for_disconnected(&client, "r", &["dead", "dead call"]).await;
+
+    let held = get(&mut client, "r").await.lease.expect("a disconnect ends no lease");
+    release(&mut client, &held).await;
     let state = get(&mut client, "r").await;
-    assert_eq!(Vec::from_iter(state.queue.iter().map(|it| &it.holder)), ["renewed", "repeated"]);
-    assert_eq!(state.lease.expect("held").holder, "holds");
+    assert_eq!(state.lease.expect("held").holder, "renewed");
+    let queue = Vec::from_iter(state.queue.iter().map(|it| &it.holder));
+    assert_eq!(queue, ["dead", "repeated", "dead call"]);
+}
+
+#[tokio::test]
+async fn a_claim_is_marked_although_its_request_was_in_flight_at_the_disconnect() {
+    let cluster = Cluster::start(1).await;
+    let mut client = cluster.lease(0);
+    granted(&mut client, acquire_long("r")).await;
+    let (mut session, _) = Session::open(&mut cluster.lease(0)).await;
+    let claim = pb::AcquireRequest { holder: "dead".into(), ..acquire_waiting("r") };
+    let renew = pb::RenewRequest { tokens: vec![], request_ids: vec![claim.request_id.clone()] };
+    session.ask(Command::Acquire(Box::new(claim))).await;
+    // The node answers a malformed request without the log. So it has read the renewals by then.
+    for _ in 0..20 {
+        session.send(Command::Renew(renew.clone())).await;
+    }
+    session.send(Command::Renew(pb::RenewRequest::default())).await;
+    while !matches!(
+        session.next().await,
+        Ok(Some(pb::SessionResponse { message: Some(Message::Failed(_)), .. }))
+    ) {}
+    drop(session);
+    wait_for_disconnected(&client, "r", &["dead"]).await;
+}
+
+#[tokio::test]
+async fn a_live_client_is_told_when_its_claim_is_marked() {
+    let cluster = Cluster::start(1).await;
+    let mut client = cluster.lease(0);
+    granted(&mut client, acquire_long("r")).await;
+    let claim = acquire_waiting("r");
+    let (mut caller, unary) = (cluster.lease(0), claim.clone());
+    let call = tokio::spawn(async move { caller.acquire(unary).await });
+    wait_for_queue_length(&client, "r", 1).await;
+    let (mut live, _) = Session::open(&mut client).await;
+    live.ask(Command::Acquire(Box::new(claim.clone()))).await;
+    // A delayed attempt arrives last, on a connection that the client has given up.
+    let (mut stale, _) = Session::open(&mut cluster.lease(0)).await;
+    stale.ask(Command::Acquire(Box::new(claim))).await;
+    drop(stale);
+
+    assert_eq!(live.next_pushed_event().await.kind(), pb::EventKind::Disconnected);
+    let ended = within(call).await.expect("no panic").expect_err("the resource is held");
+    assert!(reason(&ended) == "OUTCOME_UNKNOWN" && ended.message().contains("retry"), "{ended:?}");
 }
 
 #[tokio::test]
@@ -165,13 +210,21 @@ async fn every_response_carries_the_attempt_number_of_its_request() {
     let renew = pb::RenewRequest { tokens: vec![lease.token], request_ids: vec![] };
     let Message::Renewed(renewed) = session.ask(Command::Renew(renew)).await else { panic!() };
     assert_eq!(renewed.results.len(), 1);
-    let release =
-        pb::ReleaseRequest { resource: "r".into(), token: lease.token, work_stopped: false };
+    let release = pb::ReleaseRequest {
+        resource: "r".into(),
+        token: lease.token,
+        work_stopped: false,
+        is_abandoned: false,
+    };
     let Message::Released(released) = session.ask(Command::Release(release)).await else {
         panic!()
     };
     assert!(released.was_held);
-    let cancel = pb::CancelRequest { request_id: lease.request_id, work_stopped: false };
+    let cancel = pb::CancelRequest {
+        request_id: lease.request_id,
+        work_stopped: false,
+        is_abandoned: false,
+    };
     let Message::Cancelled(cancelled) = session.ask(Command::Cancel(cancel)).await else {
         panic!()
     };
@@ -250,8 +303,12 @@ async fn a_release_is_pushed_to_all_subscribed_sessions_except_its_sender() {
     let renew = pb::RenewRequest { tokens: vec![lease.token], request_ids: vec![] };
     assert!(matches!(other.ask(Command::Renew(renew)).await, Message::Renewed(_)));
     let next = lease_of(session.ask(Command::Acquire(Box::new(acquire_long("s")))).await);
-    let release =
-        pb::ReleaseRequest { resource: "r".into(), token: lease.token, work_stopped: false };
+    let release = pb::ReleaseRequest {
+        resource: "r".into(),
+        token: lease.token,
+        work_stopped: false,
+        is_abandoned: false,
+    };
     assert!(matches!(session.ask(Command::Release(release)).await, Message::Released(_)));
     let event = other.next_pushed_event().await;
     assert_eq!((event.kind(), event.token), (pb::EventKind::Released, lease.token));
@@ -270,6 +327,7 @@ async fn only_a_successful_release_unsubscribes_a_session_from_a_new_lease() {
             resource: resource.into(),
             token,
             work_stopped: false,
+            is_abandoned: false,
         })
     };
     for _ in 0..20 {
@@ -332,9 +390,17 @@ async fn a_refused_or_invalid_request_does_not_end_the_session() {
                 resource: "r".into(),
                 token: 0,
                 work_stopped: false,
+                is_abandoned: false,
             }),
         ),
-        ("request_id", Command::Cancel(pb::CancelRequest { request_id: id, work_stopped: false })),
+        (
+            "request_id",
+            Command::Cancel(pb::CancelRequest {
+                request_id: id,
+                work_stopped: false,
+                is_abandoned: false,
+            }),
+        ),
     ];
     for (field, command) in bad {
         let Problem::BadField(bad) = failure_of(session.ask(command).await) else {
@@ -543,8 +609,17 @@ async fn all_requests_are_rate_limited_except_renew_release_and_cancel() {
     let (mut session, _) = Session::open(&mut client).await;
     let request_id = acquire("r").request_id;
     let renew = pb::RenewRequest { tokens: vec![1], request_ids: Vec::new() };
-    let release = pb::ReleaseRequest { resource: "r".into(), token: 1, work_stopped: false };
-    let cancel = pb::CancelRequest { request_id: request_id.clone(), work_stopped: false };
+    let release = pb::ReleaseRequest {
+        resource: "r".into(),
+        token: 1,
+        work_stopped: false,
+        is_abandoned: false,
+    };
+    let cancel = pb::CancelRequest {
+        request_id: request_id.clone(),
+        work_stopped: false,
+        is_abandoned: false,
+    };
     let set_note = pb::SetNoteRequest { request_id, ..Default::default() };
     // Five unary calls and two session commands are rate-limited.
     let mut limited = [false; 7];

@@ -44,8 +44,17 @@ fn random_request(random: &mut fastrand::Rng, step: u8, last_token: u64) -> Comm
             tokens: (0..random.u8(..3)).map(|_| token(random)).collect(),
             request_ids: (0..random.u8(..3)).map(|_| id(random).into()).collect(),
         }),
-        6 => Command::Release(pb::ReleaseRequest { resource, token: token(random), work_stopped }),
-        7 => Command::Cancel(pb::CancelRequest { request_id: id(random).into(), work_stopped }),
+        6 => Command::Release(pb::ReleaseRequest {
+            resource,
+            token: token(random),
+            work_stopped,
+            is_abandoned: false,
+        }),
+        7 => Command::Cancel(pb::CancelRequest {
+            request_id: id(random).into(),
+            work_stopped,
+            is_abandoned: false,
+        }),
         _ => {
             let (request_id, sequence) = (id(random).into(), random.u64(..3));
             Command::SetNote(pb::SetNoteRequest { request_id, note, sequence })
@@ -162,7 +171,7 @@ async fn revoking_a_permission_cancels_waiting_claims_but_keeps_leases() {
     tokio::spawn(async move { caller.acquire(acquire_waiting("open/kept")).await });
     wait_for_queue_length(&client, "open/kept", 2).await;
     let (closed, renewal) = sessions.pop().unwrap();
-    // Renew the claims on another connection, so that closing their session does not withdraw them.
+    // Renew the claims on another connection, so that closing their session does not mark them.
     client.renew(renewal.clone()).await.unwrap();
     closed.close().await;
     let entries = async || cluster.status(0).await.unwrap().last_log_index;

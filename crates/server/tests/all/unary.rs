@@ -99,10 +99,19 @@ async fn an_unknown_token_or_a_token_for_another_resource_is_refused() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.lease(0);
     let lease = granted(&mut client, acquire_long("r")).await;
-    let wrong =
-        pb::ReleaseRequest { resource: "s".into(), token: lease.token, work_stopped: false };
+    let wrong = pb::ReleaseRequest {
+        resource: "s".into(),
+        token: lease.token,
+        work_stopped: false,
+        is_abandoned: false,
+    };
     assert_eq!(reason(&client.release(wrong).await.expect_err("wrong")), "WRONG_RESOURCE");
-    let unknown = pb::ReleaseRequest { resource: "r".into(), token: u64::MAX, work_stopped: false };
+    let unknown = pb::ReleaseRequest {
+        resource: "r".into(),
+        token: u64::MAX,
+        work_stopped: false,
+        is_abandoned: false,
+    };
     assert_eq!(reason(&client.release(unknown).await.expect_err("unknown")), "TOKEN_NOT_FOUND");
     assert_eq!(get(&mut client, "r").await.lease.expect("still held").token, lease.token);
 }
@@ -124,7 +133,12 @@ async fn refusals_and_forced_releases_are_redacted_by_the_permissions_for_their_
     for name in ["open/a", "open/b", "secret/a"] {
         let token = granted(&mut client, acquire_long(name)).await.token;
         for asked in ["open/other", "secret/other"] {
-            let wrong = pb::ReleaseRequest { resource: asked.into(), token, work_stopped: false };
+            let wrong = pb::ReleaseRequest {
+                resource: asked.into(),
+                token,
+                work_stopped: false,
+                is_abandoned: false,
+            };
             let refused = problem(&client.release(wrong).await.expect_err("another resource"));
             let Problem::Refusal(Refusal::WrongResource { actual, .. }) = refused else {
                 panic!("{refused:?}")
@@ -206,12 +220,20 @@ async fn a_cancel_ends_a_lease_and_blocks_an_acquire_that_arrives_after_it() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.lease(0);
     let lease = granted(&mut client, acquire_long("r")).await;
-    let cancel = pb::CancelRequest { request_id: lease.request_id.clone(), work_stopped: false };
+    let cancel = pb::CancelRequest {
+        request_id: lease.request_id.clone(),
+        work_stopped: false,
+        is_abandoned: false,
+    };
     let cancelled = client.cancel(cancel).await.expect("cancelled").into_inner();
     assert!(cancelled.was_live && cancelled.released_token == lease.token);
 
     let late = acquire("r");
-    let cancel = pb::CancelRequest { request_id: late.request_id.clone(), work_stopped: false };
+    let cancel = pb::CancelRequest {
+        request_id: late.request_id.clone(),
+        work_stopped: false,
+        is_abandoned: false,
+    };
     let cancelled = client.cancel(cancel).await.expect("remembered").into_inner();
     assert!(!cancelled.was_live && cancelled.released_token == 0);
     assert_eq!(reason(&client.acquire(late).await.expect_err("cancelled")), "ENDED");
@@ -310,7 +332,11 @@ async fn a_waiting_call_fails_when_its_claim_is_cancelled() {
     let mut client = cluster.lease(0);
     granted(&mut client, acquire_long("r")).await;
     let request = acquire_waiting("r");
-    let cancel = pb::CancelRequest { request_id: request.request_id.clone(), work_stopped: false };
+    let cancel = pb::CancelRequest {
+        request_id: request.request_id.clone(),
+        work_stopped: false,
+        is_abandoned: false,
+    };
     let mut other = cluster.lease(0);
     let waiting = tokio::spawn(async move { other.acquire(request).await });
     wait_for_queue_length(&client, "r", 1).await;
@@ -321,15 +347,28 @@ async fn a_waiting_call_fails_when_its_claim_is_cancelled() {
 }
 
 #[tokio::test]
-async fn a_waiting_claim_is_removed_after_its_call_disconnects() {
+async fn a_closed_call_is_marked_before_a_poll_that_has_reached_its_deadline() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.lease(0);
     granted(&mut client, acquire_long("r")).await;
-    let mut other = cluster.lease(0);
-    let waiting = tokio::spawn(async move { other.acquire(acquire_waiting("r")).await });
+    let call = |holder: &str, timeout| {
+        let claim = pb::AcquireRequest { holder: holder.into(), ..acquire_waiting("r") };
+        let (mut request, mut caller) = (tonic::Request::new(claim), cluster.lease(0));
+        request.set_timeout(timeout);
+        tokio::spawn(async move { caller.acquire(request).await })
+    };
+    let closed = call("closed", TIMEOUT);
     wait_for_queue_length(&client, "r", 1).await;
-    waiting.abort();
-    wait_for_queue_length(&client, "r", 0).await;
+    let mut watch = open_watch(&mut client, pb::WatchRequest::default()).await.expect("a watch");
+    within(call("poll", TTL)).await.expect("no panic").expect_err("the deadline has passed");
+    closed.abort();
+    let mut marked = Vec::new();
+    while marked.len() < 2 {
+        let events = within(watch.message()).await.expect("no error").expect("open").events;
+        let marks = events.into_iter().filter(|it| it.kind() == pb::EventKind::Disconnected);
+        marked.extend(marks.map(|event| event.holder));
+    }
+    assert_eq!(marked, ["closed", "poll"]);
 }
 
 #[tokio::test]
@@ -413,12 +452,21 @@ async fn every_invalid_field_is_reported_without_side_effects() {
         refused_field(
             field,
             client
-                .release(pb::ReleaseRequest { resource, token, work_stopped: false })
+                .release(pb::ReleaseRequest {
+                    resource,
+                    token,
+                    work_stopped: false,
+                    is_abandoned: false,
+                })
                 .await
                 .map(drop),
         );
     }
-    let cancel = pb::CancelRequest { request_id: vec![1; 3].into(), work_stopped: false };
+    let cancel = pb::CancelRequest {
+        request_id: vec![1; 3].into(),
+        work_stopped: false,
+        is_abandoned: false,
+    };
     refused_field("request_id", client.cancel(cancel).await.map(drop));
     refused_field(
         "resource",

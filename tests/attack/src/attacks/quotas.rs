@@ -25,16 +25,24 @@ pub(crate) async fn forget_ended_ids(target: Target) -> Outcome<()> {
     let request = acquire("quota/duplicate", 0, Duration::from_secs(30));
     let granted: pb::AcquireResponse = wire.call(ACQUIRE, &request).await?;
     let token = granted.lease.ok_or("a grant without a lease")?.token;
-    let release =
-        pb::ReleaseRequest { resource: request.resource.clone(), token, work_stopped: false };
+    let release = pb::ReleaseRequest {
+        resource: request.resource.clone(),
+        token,
+        work_stopped: false,
+        is_abandoned: false,
+    };
     let _: pb::ReleaseResponse = wire.call(RELEASE, &release).await?;
 
     let cancel = |target: Target, _| async move {
         let mut wire = RawClient::open(&target, target.leader()).await?;
         while !target.is_over() && target.findings.get("cancels") < 3 * ENDED_IDS_MAX as u64 {
             let request_id = random_id();
-            let _: pb::CancelResponse =
-                wire.call(CANCEL, &pb::CancelRequest { request_id, work_stopped: false }).await?;
+            let _: pb::CancelResponse = wire
+                .call(
+                    CANCEL,
+                    &pb::CancelRequest { request_id, work_stopped: false, is_abandoned: false },
+                )
+                .await?;
             let claim = acquire(&format!("quota/{}", fastrand::u64(..)), 0, Duration::from_secs(1));
             let _: pb::AcquireResponse = wire.call(ACQUIRE, &claim).await?;
             target.findings.count("cancels", 1);

@@ -36,6 +36,10 @@ pub enum EventKind {
     Granted,
     /// The claim joined the queue.
     Queued,
+    /// The waiting claim was marked as disconnected, so grants skip it.
+    Disconnected,
+    /// The mark of a disconnected claim was cleared.
+    Reconnected,
     /// The claim's note has changed.
     NoteSet,
     /// An operator has revoked the lease, which is still held.

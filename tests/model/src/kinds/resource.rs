@@ -90,6 +90,7 @@ fn cancel(claim: &Claim, work_stopped: bool) -> Command {
         caller: Caller::NODE,
         work_stopped,
         connection: Default::default(),
+        is_abandoned: false,
     }
 }
 

@@ -143,6 +143,8 @@ impl TraceHasher {
             EventKind::Queued { place, ttl } => self.all([2, *place, ttl.as_ms()]),
             EventKind::NoteSet { .. } => self.all([4]),
             EventKind::Revoked { token } => self.all([5, token.get()]),
+            EventKind::Disconnected => self.all([6]),
+            EventKind::Reconnected => self.all([7]),
             EventKind::Ended { token, why } => {
                 self.all([3, token.map_or(0, FencingToken::get), *why as u64]);
             }

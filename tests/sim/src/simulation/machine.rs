@@ -155,6 +155,7 @@ async fn on_call_end(node: Node, claims: Vec<RequestId>, mutation: Option<Mutati
                     caller: Caller::NODE,
                     work_stopped: false,
                     connection: Default::default(),
+                    is_abandoned: false,
                 };
                 drop(node.propose(Source::NODE, cancel));
             }

@@ -28,12 +28,14 @@ pub struct Stats {
 }
 
 /// Minimum counts per thousand seeds, about a third of the typical values.
-const EXPECTED: [(&str, u64); 37] = [
+const EXPECTED: [(&str, u64); 39] = [
     ("grants", 12_000),
     ("shared leases", 2_000),
     ("slots", 2_000),
     ("notes replaced", 2_000),
     ("claims queued", 14_000),
+    ("waiters disconnected", 100),
+    ("waiters reconnected", 100),
     ("expiries", 1_000),
     ("revocations", 1_000),
     ("expiries of revoked leases", 100),
@@ -165,6 +167,8 @@ impl Stats {
                 EventKind::Revoked { .. } => "revocations",
                 EventKind::Granted { .. } => "grants",
                 EventKind::Queued { .. } => "claims queued",
+                EventKind::Disconnected => "waiters disconnected",
+                EventKind::Reconnected => "waiters reconnected",
                 EventKind::Ended { why: EndReason::Expired, .. } if event.details.was_revoked => {
                     "expiries of revoked leases"
                 }

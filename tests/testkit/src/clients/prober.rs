@@ -231,8 +231,12 @@ impl Prober {
     }
 
     async fn release(&mut self, resource: &str, token: Token, work_stopped: bool) -> Outcome<()> {
-        let request =
-            pb::ReleaseRequest { resource: resource.to_owned(), token: token.get(), work_stopped };
+        let request = pb::ReleaseRequest {
+            resource: resource.to_owned(),
+            token: token.get(),
+            work_stopped,
+            is_abandoned: false,
+        };
         let mut call = Release {
             client: self.journal.client(),
             resource: resource.to_owned(),
@@ -253,7 +257,11 @@ impl Prober {
     }
 
     async fn cancel(&mut self, claim: &pb::AcquireRequest, work_stopped: bool) -> Outcome<()> {
-        let request = pb::CancelRequest { request_id: claim.request_id.clone(), work_stopped };
+        let request = pb::CancelRequest {
+            request_id: claim.request_id.clone(),
+            work_stopped,
+            is_abandoned: false,
+        };
         let mut call = Cancel {
             client: self.journal.client(),
             resource: claim.resource.clone(),

@@ -75,6 +75,8 @@ pub fn kind_and_token(kind: &WatchEventKind) -> (EventKind, Option<FencingToken>
     match kind {
         WatchEventKind::Granted { token, .. } => (EventKind::Granted, Some(*token)),
         WatchEventKind::Queued { .. } => (EventKind::Queued, None),
+        WatchEventKind::Disconnected => (EventKind::Disconnected, None),
+        WatchEventKind::Reconnected => (EventKind::Reconnected, None),
         WatchEventKind::NoteSet { .. } => (EventKind::NoteSet, None),
         WatchEventKind::Revoked { .. } => (EventKind::Revoked, None),
         WatchEventKind::Released { token } => (EventKind::Released, *token),

@@ -147,15 +147,18 @@ async fn an_expiry_is_blamed_on_the_holder_only_if_the_cluster_was_working() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_release_is_explained_only_if_it_was_forced_or_the_lease_may_have_been_lost() {
-    let released: &[Row] = &[
-        (|_| {}, ""),
+async fn a_release_is_explained_only_if_it_was_forced_abandoned_or_late() {
+    const UNFINISHED: &str = "The holder ended it before its work had finished.";
+    let abandoned: &[Row] = &[
+        (|_| {}, UNFINISHED),
         (|it| it.claims[0].end_ms += 1, "no renewal arrived for 20s."),
         (|it| it.claims[0].late_renewal_ms = 25_000, "no renewal arrived for 25s."),
-        (|it| (it.claims[0].since_ms, it.claims[0].end_ms) = (100_000, 129_000), ""),
+        (|it| (it.claims[0].since_ms, it.claims[0].end_ms) = (100_000, 129_000), UNFINISHED),
         (|it| outage(it, 100_000, 115_000), "because the cluster had no leader for 15s."),
-        (|it| it.leaders[0].from_ms = 120_000, ""),
+        (|it| it.leaders[0].from_ms = 120_000, UNFINISHED),
     ];
+    check_explanations(ClaimState::Abandoned, 120_000, abandoned).await;
+    let released: &[Row] = &[(|_| {}, ""), (|it| outage(it, 100_000, 115_000), "for 15s.")];
     check_explanations(ClaimState::Released, 120_000, released).await;
     let forced: &[Row] = &[
         (|it| force(it, 7, 1), "An operator (ann) ended it: stuck"),

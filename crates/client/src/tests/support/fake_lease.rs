@@ -472,7 +472,7 @@ impl LeaseService for FakeNode {
         &self,
         request: Request<pb::ReleaseRequest>,
     ) -> Result<Response<pb::ReleaseResponse>, Status> {
-        let CheckedRelease { resource, token, work_stopped } =
+        let CheckedRelease { resource, token, work_stopped, .. } =
             CheckedRelease::try_from(request.into_inner()).map_err(status)?;
         match self.unary(Command::Release { resource, token, work_stopped }).await? {
             Reply::Released { was_held } => {
@@ -486,7 +486,7 @@ impl LeaseService for FakeNode {
         &self,
         request: Request<pb::CancelRequest>,
     ) -> Result<Response<pb::CancelResponse>, Status> {
-        let CheckedCancel { request, work_stopped } =
+        let CheckedCancel { request, work_stopped, .. } =
             CheckedCancel::try_from(request.into_inner()).map_err(status)?;
         match self.unary(Command::Cancel { request, work_stopped }).await? {
             Reply::Cancelled { was_live } => {

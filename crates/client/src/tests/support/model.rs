@@ -181,6 +181,7 @@ impl Model {
             },
             is_foreign: false,
             is_revoked: claim.is_revoked,
+            is_disconnected: false,
         })
     }
 }

@@ -16,13 +16,15 @@ pub fn command(request: pb::SessionRequest) -> Command {
         Wire::Renew(raw) => {
             renew_from_wire(raw, Caller::NODE).map(|renew| Command::Renew(renew.requests))
         }
-        Wire::Release(raw) => {
-            CheckedRelease::try_from(raw).map(|CheckedRelease { resource, token, work_stopped }| {
-                Command::Release { resource, token, work_stopped }
-            })
-        }
+        Wire::Release(raw) => CheckedRelease::try_from(raw).map(
+            |CheckedRelease { resource, token, work_stopped, .. }| Command::Release {
+                resource,
+                token,
+                work_stopped,
+            },
+        ),
         Wire::Cancel(raw) => {
-            CheckedCancel::try_from(raw).map(|CheckedCancel { request, work_stopped }| {
+            CheckedCancel::try_from(raw).map(|CheckedCancel { request, work_stopped, .. }| {
                 Command::Cancel { request, work_stopped }
             })
         }

@@ -100,3 +100,17 @@ fn set_note_requires_ownership_and_the_hold_permission() {
         (0, &note_by(owner, "a/"), &["ann held #1 for 10000", "-> ann says \"new\""]),
     ]);
 }
+
+#[test]
+fn pagination_does_not_miss_a_claim_that_is_granted_between_two_pages() {
+    let slot = |who| with_kind(slot_of(2), wait(who, 9));
+    let commands = ["ann", "bob", "cy", "dan", "eve"].map(slot);
+    let state = restored_after(LeaseState::new(settings()), &commands);
+    let state = restored_after(state, &[disconnect("cy"), disconnect("dan")]);
+    let (_, next) = state.list_claims("", None, None, 3);
+    let state = restored_after(state, &[cancel("ann")]);
+    let (rest, _) = state.list_claims("", None, next.as_ref(), 9);
+    let leases =
+        rest.iter().filter_map(|(view, _)| Some(view.lease.as_ref()?.claim.holder.as_str()));
+    assert_eq!((rest.len(), Vec::from_iter(leases)), (2, vec!["eve"]));
+}

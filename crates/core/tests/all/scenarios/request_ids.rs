@@ -199,8 +199,13 @@ fn a_non_random_request_id_is_accepted() {
         let request = RequestId::from_bytes([byte; 16]);
         let acquire = acquire_request("ann");
         let (caller, work_stopped) = (acquire.caller, false);
-        let cancel =
-            Command::Cancel { request, caller, work_stopped, connection: Default::default() };
+        let cancel = Command::Cancel {
+            request,
+            caller,
+            work_stopped,
+            connection: Default::default(),
+            is_abandoned: false,
+        };
         let acquire = Command::Acquire(Acquire { request, ..acquire });
         check(&[
             (0, &[acquire], &["ann held #1 for 10000", "-> ann #1 until 10000"]),
@@ -218,7 +223,13 @@ fn a_busy_connection_does_not_evict_the_request_ids_of_other_connections() {
             let connection = leasehold_types::ConnectionTag(1 + number % connections);
             let Acquire { request, caller, .. } = acquire_request(&format!("y{number}"));
             let claim = Acquire { connection, ..acquire_request(&format!("x{number}@{number}")) };
-            let cancel = Command::Cancel { request, caller, connection, work_stopped: false };
+            let cancel = Command::Cancel {
+                request,
+                caller,
+                connection,
+                work_stopped: false,
+                is_abandoned: false,
+            };
             [Command::Acquire(claim), cancel]
         });
         state.apply(LeaseTime(0), &flood.collect::<Vec<_>>());

@@ -19,6 +19,32 @@ fn waiters_are_granted_in_order_of_arrival() {
 }
 
 #[test]
+fn a_disconnected_waiter_is_skipped_and_keeps_its_position() {
+    check(&[
+        (0, &[acquire("ann")], &["ann held #1 for 10000", "-> ann #1 until 10000"]),
+        (0, &[wait("bob", 9_000)], &["bob waits at 1 for 10000", "-> bob queued at 1"]),
+        (0, &[wait("cy", 9_000)], &["cy waits at 2 for 10000", "-> cy queued at 2"]),
+        (0, &[wait("dan", 9_000)], &["dan waits at 3 for 10000", "-> dan queued at 3"]),
+        (1, &[disconnect("bob")], &["disconnected: true", "-> bob disconnected"]),
+        (2, &[release("lock", 1)], &["released", "-> ann released", "-> cy #2 until 10000"]),
+        // A grant is never taken back.
+        (3, &[disconnect("cy")], &["disconnected: false"]),
+        (4, &[renew(&[], &["bob"])], &["bob waits at 1 for 10000", "-> bob reconnected"]),
+        (5, &[disconnect("dan")], &["disconnected: true", "-> dan disconnected"]),
+        (6, &[release("lock", 2)], &["released", "-> cy released", "-> bob #3 until 10004"]),
+        // A try-lock skips the disconnected waiter too.
+        (7, &[release("lock", 3)], &["released", "-> bob released"]),
+        (8, &[acquire("eve")], &["eve held #4 for 10000", "-> eve #4 until 10008"]),
+        (9, &[release("lock", 4)], &["released", "-> eve released"]),
+        (
+            10,
+            &[wait("dan", 9_000)],
+            &["dan held #5 for 9990", "-> dan reconnected", "-> dan #5 until 10000"],
+        ),
+    ]);
+}
+
+#[test]
 fn granting_a_waiting_claim_does_not_change_its_deadline() {
     check(&[
         (0, &[acquire("ann")], &["ann held #1 for 10000", "-> ann #1 until 10000"]),

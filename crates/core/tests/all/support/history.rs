@@ -19,6 +19,7 @@ pub(crate) struct History {
     /// Resources with a lease that has ended. They may be in lock-delay.
     left: BTreeSet<ResourceName>,
     queues: BTreeMap<ResourceName, Vec<RequestId>>,
+    disconnected: BTreeSet<RequestId>,
     granted: BTreeMap<RequestId, LeaseTime>,
     /// The ended ids, each with its end time and the settings in force then.
     ended: Vec<(RequestId, LeaseTime, Settings)>,
@@ -114,8 +115,10 @@ impl History {
                 );
             }
             EventKind::Granted { token, deadline, .. } => {
-                let first = if queue.is_empty() { event.request } else { queue.remove(0) };
-                assert_eq!(event.request, first, "I7: grants come in order of arrival");
+                assert!(!self.disconnected.contains(&event.request), "I7: it is disconnected");
+                let first = queue.iter().find(|request| !self.disconnected.contains(request));
+                assert!(first.is_none_or(|it| *it == event.request), "I7: in order of arrival");
+                queue.retain(|request| *request != event.request);
                 assert!(*deadline > event.at, "no overdue claim is granted");
                 assert!(!self.revoked.contains_key(token), "I9: a reader inherits a revoked token");
                 let (request, kind, slot) = (event.request, event.lease_kind, event.slot);
@@ -140,6 +143,8 @@ impl History {
                 held.push(lease);
                 self.check_granted_once(event);
             }
+            EventKind::Disconnected => assert!(self.disconnected.insert(event.request)),
+            EventKind::Reconnected => assert!(self.disconnected.remove(&event.request)),
             EventKind::NoteSet { .. } => {}
             EventKind::Revoked { token } => _ = self.revoked.insert(*token, event.at),
             EventKind::Ended { token, why } => {
@@ -160,11 +165,11 @@ impl History {
                     );
                 }
                 let promised = self.promised.remove(&event.request).unwrap_or_default();
-                // A waiting claim can expire early, after a disconnect.
-                if *why == EndReason::Expired && token.is_some() {
+                self.disconnected.remove(&event.request);
+                if *why == EndReason::Expired {
                     assert!(
                         promised <= event.at,
-                        "C1: no lease expires before its promised deadline"
+                        "C1: no claim expires before its promised deadline"
                     );
                 }
                 let settings = self.settings.as_ref().unwrap_or(state.settings()).clone();

@@ -17,11 +17,11 @@ pub(crate) struct Model {
     pub(crate) revision: u64,
     pub(crate) next_token: u64,
     grace_period_end: u64,
-    /// The claims, in order of arrival.
+    /// The claims, in the order in which they entered their phase.
     pub(crate) claims: Vec<ModelClaim>,
     /// The ended request ids, oldest first.
     pub(crate) ended: Vec<ModelEnd>,
-    /// Resources on which a claim has ended, and whose waiters have not been checked since.
+    /// Resources whose claims have changed, and whose waiters have not been checked since.
     left: Vec<ResourceName>,
     /// The renewals of the current batch.
     renewals: Renewals,
@@ -42,7 +42,7 @@ pub(crate) struct ModelClaim {
     pub(crate) resource: ResourceName,
     pub(crate) holder: Holder,
     pub(crate) request: RequestId,
-    caller: Caller,
+    pub(crate) caller: Caller,
     connection: ConnectionTag,
     pub(crate) ttl_asked: LeaseTtl,
     ttl: u64,
@@ -61,10 +61,11 @@ pub(crate) struct ModelClaim {
     grace_period_end: Option<u64>,
     closed_by: Option<FencingToken>,
     is_revoked: bool,
+    pub(crate) is_disconnected: bool,
 }
 
 impl ModelClaim {
-    fn waits(&self) -> bool {
+    pub(crate) fn waits(&self) -> bool {
         self.lease.is_none() && self.grace_period_end.is_none()
     }
 
@@ -100,7 +101,7 @@ impl Model {
         let beyond = |counter: u64, more: u128| u128::from(counter) + more > u128::from(u64::MAX);
         if beyond(at.0, u128::from(2 * LeaseTtl::MAX.as_ms()))
             || beyond(self.next_token, most)
-            || beyond(self.revision, 3 * most + batch.len() as u128)
+            || beyond(self.revision, 4 * most + batch.len() as u128)
         {
             let refused = self.outcome(Answer::Refused(Refusal::Exhausted));
             return ApplyResult { outcomes: vec![refused; batch.len()], ..ApplyResult::default() };
@@ -111,7 +112,7 @@ impl Model {
         for (outcome, command) in outcomes.iter_mut().zip(batch) {
             if let Command::Renew(renew) = command {
                 self.revision += 1;
-                let answer = self.renew(renew);
+                let answer = self.renew(renew, &mut events);
                 *outcome = Some(self.outcome(answer));
             }
         }
@@ -133,7 +134,7 @@ impl Model {
         Outcome { revision: Revision(self.revision), at: LeaseTime(self.now), answer }
     }
 
-    fn renew(&mut self, renew: &Renew) -> Answer {
+    fn renew(&mut self, renew: &Renew, events: &mut Vec<Event>) -> Answer {
         let mut items = Vec::new();
         for token in &renew.tokens {
             let index = self.claims.iter().position(|claim| token_of(claim) == Some(*token));
@@ -154,7 +155,7 @@ impl Model {
         for request in &renew.requests {
             let index = self.live(request);
             if let Some(index) = index.filter(|_| renew.caller != Caller::NODE) {
-                self.claims[index].last_contact = self.revision;
+                self.hear_from(index, events);
             }
             items.push(match (index, self.why_ended(request)) {
                 (Some(index), _) => Ok(self.renew_claim(index)),
@@ -163,6 +164,16 @@ impl Model {
             });
         }
         Answer::Renewed(items)
+    }
+
+    /// Records a request of the claim's own client.
+    fn hear_from(&mut self, index: usize, events: &mut Vec<Event>) {
+        self.claims[index].last_contact = self.revision;
+        if std::mem::take(&mut self.claims[index].is_disconnected) {
+            let claim = self.claims[index].clone();
+            self.event(&claim, EventKind::Reconnected, events);
+            self.left.push(claim.resource);
+        }
     }
 
     /// Whether `caller` owns the claim. A claim without a principal belongs to every caller.
@@ -224,7 +235,8 @@ impl Model {
         let named = match command {
             Command::Acquire(acquire) => self.live(&acquire.request),
             Command::Cancel { request, .. }
-            | Command::Withdraw { request, .. }
+            | Command::Withdraw { request }
+            | Command::Disconnect { request, .. }
             | Command::SetNote { request, .. } => self.live(request),
             Command::Release { token, .. }
             | Command::ReleaseRest { token, .. }
@@ -261,6 +273,7 @@ impl Model {
                 ttl_ms: claim.ttl as u32,
                 lock_delay_ms: if work_stopped { 0 } else { lock_delay as u32 },
                 was_revoked: claim.is_revoked,
+                was_abandoned: false,
             };
         }
         if claim.lease.is_some() && lock_delay > 0 && !work_stopped {
@@ -315,10 +328,7 @@ impl Model {
     /// Grants to the waiters in order, until one cannot be granted. An overdue waiter loses its
     /// place.
     fn grant_to_waiters(&mut self, resource: &ResourceName, events: &mut Vec<Event>) {
-        let first = |model: &Self| {
-            model.claims.iter().position(|claim| claim.resource == *resource && claim.waits())
-        };
-        while let Some(index) = first(self) {
+        while let Some(index) = self.first_connected(resource) {
             let alone = self.holder_of(resource).map(|holder| self.claims[holder].terms.kind);
             if alone == Some(LeaseKind::Exclusive) {
                 return;
@@ -326,12 +336,20 @@ impl Model {
             if due(&self.claims[index]) <= self.now {
                 self.expire(index, events);
             } else if self.fits(resource, self.claims[index].terms.kind) {
-                self.grant(index, events);
-                details(events).lasted_ms = Some(self.now - self.claims[index].joined);
+                let claim = self.claims.remove(index);
+                let waited_ms = self.now - claim.joined;
+                self.claims.push(claim);
+                self.grant(self.claims.len() - 1, events);
+                details(events).lasted_ms = Some(waited_ms);
             } else {
                 return;
             }
         }
+    }
+
+    fn first_connected(&self, resource: &ResourceName) -> Option<usize> {
+        let is_connected = |claim: &ModelClaim| claim.waits() && !claim.is_disconnected;
+        self.claims.iter().position(|claim| claim.resource == *resource && is_connected(claim))
     }
 
     /// The claims that occupy the resource or a slot: leases and lock-delays.
@@ -376,7 +394,10 @@ impl Model {
     }
 
     fn event(&mut self, claim: &ModelClaim, kind: EventKind, events: &mut Vec<Event>) {
-        if !matches!(kind, EventKind::Queued { .. } | EventKind::NoteSet { .. }) {
+        if !matches!(
+            kind,
+            EventKind::Queued { .. } | EventKind::Disconnected | EventKind::NoteSet { .. }
+        ) {
             self.revision += 1;
         }
         events.push(Event {
@@ -399,8 +420,11 @@ impl Model {
                 Ok(index) => Answer::Claim(self.answer(index)),
                 Err(refusal) => Answer::Refused(refusal),
             },
-            Command::Release { resource, token, caller, work_stopped } => {
+            Command::Release { resource, token, caller, work_stopped, is_abandoned } => {
                 let answer = self.release(resource, *token, *caller, *work_stopped, events);
+                if caller.is_some() && answer == (Answer::Released { was_held: true }) {
+                    details(events).was_abandoned = *is_abandoned;
+                }
                 let opens = |claim: &ModelClaim| {
                     claim.resource == *resource && claim.closed_by == Some(*token)
                 };
@@ -411,19 +435,30 @@ impl Model {
                 self.mark_freed(resource);
                 Answer::Released { was_held: true }
             }
-            Command::Cancel { request, caller, work_stopped, connection } => {
-                self.cancel(request, (*caller, *connection), *work_stopped, events)
+            Command::Cancel { request, caller, work_stopped, connection, is_abandoned } => {
+                let answer = self.cancel(request, (*caller, *connection), *work_stopped, events);
+                if let Answer::Cancelled { ended: Some(Some(_)) } = answer {
+                    details(events).was_abandoned = *is_abandoned;
+                }
+                answer
             }
-            Command::Withdraw { request, silent_after } => {
+            Command::Withdraw { request } => {
                 let waiting = self.live(request).filter(|index| self.claims[*index].waits());
-                match (waiting, silent_after) {
-                    (Some(index), None) => self.end(index, EndReason::Cancelled, false, events),
-                    (Some(index), Some(after)) if self.claims[index].last_contact <= after.0 => {
-                        self.end(index, EndReason::Expired, false, events)
-                    }
-                    _ => return Answer::Cancelled { ended: None },
+                waiting.inspect(|index| self.end(*index, EndReason::Cancelled, false, events));
+                Answer::Cancelled { ended: waiting.map(|_| None) }
+            }
+            Command::Disconnect { request, last_request } => {
+                let claim = self.live(request).map(|index| &mut self.claims[index]);
+                let Some(claim) = claim.filter(|claim| {
+                    claim.waits() && !claim.is_disconnected && claim.last_contact <= last_request.0
+                }) else {
+                    return Answer::Disconnected { done: false };
                 };
-                Answer::Cancelled { ended: Some(None) }
+                claim.is_disconnected = true;
+                let claim = claim.clone();
+                self.event(&claim, EventKind::Disconnected, events);
+                self.left.push(claim.resource);
+                Answer::Disconnected { done: true }
             }
             Command::Revoke { resource, token } => self.revoke(resource, *token, events),
             Command::ReleaseRest { .. } => unreachable!("the groups of the model are small"),
@@ -484,9 +519,10 @@ impl Model {
                     return Err(Refusal::RequestReused { field: field.into() });
                 }
             }
-            claim.last_contact = self.revision;
             claim.wait = claim.wait.max(acquire.wait.as_ms());
-            return Ok(index);
+            self.hear_from(index, events);
+            self.grant_freed_resources(events);
+            return Ok(self.live(&acquire.request).expect("it is not overdue"));
         }
         if let Some(why) = self.why_ended(&acquire.request) {
             return Err(Refusal::Ended { why });
@@ -505,7 +541,8 @@ impl Model {
             return Err(Refusal::KindMismatch { resource, has_slots });
         }
         let queue = self.queue_of(&acquire.resource).len() as u64;
-        let must_wait = queue > 0 || !self.fits(&acquire.resource, kind);
+        let must_wait = self.first_connected(&acquire.resource).is_some()
+            || !self.fits(&acquire.resource, kind);
         if must_wait && acquire.wait.is_none() {
             let oldest = &self.claims[self.oldest_of(&acquire.resource).expect("it is taken")];
             let resource = acquire.resource.clone();
@@ -571,6 +608,7 @@ impl Model {
             grace_period_end: None,
             closed_by: None,
             is_revoked: false,
+            is_disconnected: false,
         });
         let index = self.claims.len() - 1;
         match must_wait {
@@ -696,6 +734,7 @@ impl Model {
             proof: None,
             is_foreign: false,
             is_revoked: claim.is_revoked,
+            is_disconnected: claim.is_disconnected,
         }
     }
 

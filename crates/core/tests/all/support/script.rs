@@ -72,19 +72,15 @@ pub(crate) fn acquire_request(who: &str) -> Acquire {
 }
 
 /// Sets the caller of a command. The default is caller 1.
-pub(crate) fn by(number: u64, command: Command) -> Command {
-    let caller = caller(number);
-    match command {
-        Command::Acquire(acquire) => Command::Acquire(Acquire { caller, ..acquire }),
-        Command::Cancel { request, work_stopped, .. } => {
-            Command::Cancel { request, caller, work_stopped, connection: Default::default() }
-        }
-        Command::Renew(renew) => Command::Renew(Renew { caller, ..renew }),
-        Command::Release { resource, token, work_stopped, .. } => {
-            Command::Release { resource, token, caller: Some(caller), work_stopped }
-        }
-        other => other,
+pub(crate) fn by(number: u64, mut command: Command) -> Command {
+    if let Command::Acquire(Acquire { caller: owner, .. })
+    | Command::Renew(Renew { caller: owner, .. })
+    | Command::Cancel { caller: owner, .. }
+    | Command::Release { caller: Some(owner), .. } = &mut command
+    {
+        *owner = caller(number);
     }
+    command
 }
 
 fn caller(number: u64) -> Caller {
@@ -105,6 +101,7 @@ pub(crate) fn release(resource: &str, number: u64) -> Command {
         token: token(number),
         caller: Some(caller(1)),
         work_stopped: false,
+        is_abandoned: false,
     }
 }
 
@@ -115,6 +112,7 @@ pub(crate) fn force(resource: &str, number: u64) -> Command {
         token: token(number),
         caller: None,
         work_stopped: false,
+        is_abandoned: false,
     }
 }
 
@@ -123,16 +121,18 @@ pub(crate) fn revoke(resource: &str, number: u64) -> Command {
 }
 
 /// Sets the `work_stopped` flag of a command.
-pub(crate) fn stopped(command: Command) -> Command {
-    match command {
-        Command::Cancel { request, caller, .. } => {
-            Command::Cancel { request, caller, work_stopped: true, connection: Default::default() }
-        }
-        Command::Release { resource, token, caller, .. } => {
-            Command::Release { resource, token, caller, work_stopped: true }
-        }
-        other => other,
+pub(crate) fn stopped(mut command: Command) -> Command {
+    if let Command::Cancel { work_stopped, .. } | Command::Release { work_stopped, .. } =
+        &mut command
+    {
+        *work_stopped = true;
     }
+    command
+}
+
+/// Marks a claim as disconnected, whenever its last request was.
+pub(crate) fn disconnect(who: &str) -> Command {
+    Command::Disconnect { request: request(who), last_request: leasehold_types::Revision(u64::MAX) }
 }
 
 /// Sets the lease kind of an `Acquire` command.
@@ -192,6 +192,7 @@ pub(crate) fn cancel(who: &str) -> Command {
         caller: caller(1),
         work_stopped: false,
         connection: Default::default(),
+        is_abandoned: false,
     }
 }
 
@@ -232,6 +233,7 @@ fn answer(answer: &Answer) -> String {
         Answer::Cancelled { ended: Some(None) } => "cancelled a waiter".into(),
         Answer::Cancelled { ended: Some(Some(token)) } => format!("cancelled #{token}"),
         Answer::ReleasedPart { .. } => "released a part".into(),
+        Answer::Disconnected { done } => format!("disconnected: {done}"),
         Answer::Configured { done } => format!("configured: {done}"),
         Answer::Forbidden(resource) => format!("forbidden on {resource}"),
         Answer::Pulsed => "pulsed".into(),
@@ -288,6 +290,8 @@ fn event(event: &Event) -> String {
         EventKind::Granted { token, deadline, .. } => format!("#{token} until {}", deadline.0),
         EventKind::Queued { place, .. } => format!("queued at {place}"),
         EventKind::NoteSet { .. } => format!("says {:?}", event.note.as_str()),
+        EventKind::Disconnected => "disconnected".to_owned(),
+        EventKind::Reconnected => "reconnected".to_owned(),
         EventKind::Revoked { .. } => "revoked".to_owned(),
         EventKind::Ended { why, .. } => format!("{why}"),
     };

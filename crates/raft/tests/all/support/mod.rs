@@ -305,6 +305,7 @@ pub fn release(resource: &str, token: FencingToken) -> Command {
         token,
         caller: None,
         work_stopped: false,
+        is_abandoned: false,
     }
 }
 

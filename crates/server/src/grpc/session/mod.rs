@@ -43,7 +43,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::{Status, Streaming};
 
-use crate::disconnects::withdraw_later;
+use crate::disconnects;
 use crate::hub::{EventReceiver, Subscriber, is_end};
 use crate::leadership::Cluster;
 use crate::pipeline::{Call, LeaseCommand, Pipeline, encode};
@@ -99,7 +99,7 @@ impl Call for Inbound {
         pipeline.node.runtime().spawn(Box::pin(async move {
             let served = session.serve(&mut inbound, &replies, &*runtime).await;
             if session.has_disconnected {
-                session.withdraw_waiters();
+                session.mark_waiters().await;
             }
             drop(session);
             if let Err(problem) = served {
@@ -171,6 +171,8 @@ impl Subscriptions {
         let followed = self.claims.entry(claim.request).or_default();
         let is_waiting = matches!(claim.standing, Standing::Waiting { .. });
         followed.is_known |= is_known;
+        // A renewal is applied before the other commands of its entry, but can be answered later.
+        let revision = followed.waits_for.as_ref().map_or(revision, |it| it.1.max(revision));
         followed.waits_for = is_waiting.then(|| (claim.resource.clone(), revision));
         self.claims.len() > before
     }
@@ -222,8 +224,8 @@ impl Session {
                 () = runtime.sleep_until_some(self.backoff.until) => self.backoff.until = None,
                 Ok(()) = self.cluster.changed() => self.welcome(replies).await?,
                 () = self.context.rules_changed() => {
-                    self.withdraw_forbidden();
-                    // The client keeps its leases, because it may come back with a new bearer
+                    self.block_forbidden();
+                    // The client keeps its claims, because it may come back with a new bearer
                     // token.
                     if let Err(revoked) = self.context.authenticate() {
                         (self.is_reading, end) = (false, Err(revoked.into()));
@@ -425,17 +427,23 @@ impl Session {
         (attempt.encode)(&outcome)
     }
 
-    /// Withdraws the waiting claims for which the client has lost the `hold` permission.
-    fn withdraw_forbidden(&self) {
-        for (request, (resource, _)) in self.subscriptions.waiting() {
-            self.pipeline.withdraw_if_forbidden(&self.context, resource, request);
+    /// Blocks the waiting claims for which the client has lost its permission or its bearer token.
+    fn block_forbidden(&self) {
+        for (request, (resource, revision)) in self.subscriptions.waiting() {
+            self.pipeline.block_if_forbidden(&self.context, resource, (request, *revision));
         }
     }
 
-    /// Ends the waiting claims of a client that has disconnected.
-    fn withdraw_waiters(&self) {
+    /// Marks the waiting claims of a client that has disconnected. Then marks the claims of the
+    /// requests that are still in flight, because each of these requests would clear the mark.
+    async fn mark_waiters(&mut self) {
+        let mark = |waiter| self.pipeline.disconnects.mark(&self.context.call, waiter);
         for (request, (_, revision)) in self.subscriptions.waiting() {
-            withdraw_later(&self.pipeline, &self.context.call, (request, *revision));
+            mark((request, *revision));
+        }
+        while !self.attempts.is_empty() {
+            let (_, outcome) = self.attempts.next().await;
+            outcome.iter().flat_map(disconnects::waiters_in).for_each(mark);
         }
     }
 

@@ -410,6 +410,7 @@ pub(crate) async fn release(client: &mut Lease, lease: &pb::Lease) -> pb::Releas
         resource: lease.resource.clone(),
         token: lease.token,
         work_stopped: false,
+        is_abandoned: false,
     };
     with_retries(async || client.release(request.clone()).await).await
 }
@@ -419,6 +420,16 @@ pub(crate) async fn wait_for_queue_length(client: &Lease, resource: &str, length
     eventually("the queue has that length", async || {
         let state = get(&mut client.clone(), resource).await;
         (state.queue_length == length).then_some(())
+    })
+    .await;
+}
+
+/// Waits until the claims of exactly these holders are marked as disconnected.
+pub(crate) async fn wait_for_disconnected(client: &Lease, resource: &str, holders: &[&str]) {
+    eventually("these claims are marked", async || {
+        let queue = get(&mut client.clone(), resource).await.queue;
+        let marked = queue.iter().filter(|it| it.is_disconnected).map(|it| &it.holder);
+        marked.eq(holders).then_some(())
     })
     .await;
 }

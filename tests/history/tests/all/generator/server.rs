@@ -79,12 +79,14 @@ fn command(op: &Op) -> Option<Command> {
             token: fencing_token(*token),
             caller: None,
             work_stopped: false,
+            is_abandoned: false,
         },
         Op::Cancel { request, .. } => Command::Cancel {
             request: request_id(*request),
             caller: Caller::NODE,
             work_stopped: false,
             connection: Default::default(),
+            is_abandoned: false,
         },
         _ => return None,
     })
@@ -160,7 +162,9 @@ impl Simulation {
                 Err(refusal) => refused(refusal, revision),
             },
             CoreAnswer::ReleasedPart { .. } => unreachable!("the groups are small"),
-            CoreAnswer::Configured { .. } => unreachable!("nobody changes the settings"),
+            CoreAnswer::Configured { .. } | CoreAnswer::Disconnected { .. } => {
+                unreachable!("nobody changes the settings")
+            }
             CoreAnswer::Released { was_held } => {
                 Response::ReleaseResult(ReleaseResult { was_held: *was_held, revision })
             }
@@ -194,8 +198,11 @@ impl Simulation {
                     refused(&Refusal::WaitOver, None)
                 }
                 EventKind::Ended { why, .. } => refused(&Refusal::Ended { why }, None),
-                EventKind::NoteSet { .. } | EventKind::Revoked { .. } => {
-                    unreachable!("these clients write no notes, and revoke nothing")
+                EventKind::Disconnected
+                | EventKind::Reconnected
+                | EventKind::NoteSet { .. }
+                | EventKind::Revoked { .. } => {
+                    unreachable!("these clients only acquire, renew and release")
                 }
                 EventKind::Queued { .. } => unreachable!("handled above"),
             };
@@ -265,6 +272,8 @@ fn event_line(event: &Event) -> Record {
         EventKind::Granted { token, .. } => (record::EventKind::Granted, Some(token)),
         EventKind::NoteSet { .. } => (record::EventKind::NoteSet, None),
         EventKind::Revoked { .. } => (record::EventKind::Revoked, None),
+        EventKind::Disconnected => (record::EventKind::Disconnected, None),
+        EventKind::Reconnected => (record::EventKind::Reconnected, None),
         EventKind::Queued { .. } => (record::EventKind::Queued, None),
         EventKind::Ended { token, why } => match why {
             EndReason::Released | EndReason::Forced | EndReason::Cancelled => {

@@ -75,8 +75,12 @@ impl Scenario {
             expect_fast("a lease", self.first.acquire("taken").ttl(LONG).into_future()).await?;
         self.break_connections().await?;
         let token = taken.token().get();
-        let release =
-            pb::ReleaseRequest { resource: "taken".to_owned(), token, work_stopped: false };
+        let release = pb::ReleaseRequest {
+            resource: "taken".to_owned(),
+            token,
+            work_stopped: false,
+            is_abandoned: false,
+        };
         expect_fast("a release by another client", self.callers[0].clone().release(release))
             .await?;
         expect_fast("a lost lease", async { Ok::<_, CheckError>(taken.lost().await) }).await?;
@@ -125,6 +129,7 @@ impl Scenario {
                     resource: (*name).clone(),
                     token: *token,
                     work_stopped: false,
+                    is_abandoned: false,
                 };
                 let mut caller = self.callers[0].clone();
                 async move { caller.release(request).await }

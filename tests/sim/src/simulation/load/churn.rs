@@ -97,6 +97,7 @@ impl Scenario {
             resource: lease.resource,
             token: lease.token,
             work_stopped: false,
+            is_abandoned: false,
         };
         caller.release(release).await.map(drop).map_err(failed_at("a release by a call"))
     }
@@ -147,7 +148,8 @@ impl RawSession {
         for _ in 0..count {
             let id = || vec![7; 16].into();
             let renew = pb::RenewRequest { request_ids: vec![id()], ..Default::default() };
-            let cancel = pb::CancelRequest { request_id: id(), work_stopped: false };
+            let cancel =
+                pb::CancelRequest { request_id: id(), work_stopped: false, is_abandoned: false };
             for command in [Command::Renew(renew), Command::Cancel(cancel)] {
                 self.last += 1;
                 unanswered.insert(self.last);

@@ -101,6 +101,8 @@ impl Oracle for HeldTokenOracle {
                 EventKind::Ended { .. } => _ = self.held.remove(&event.request),
                 EventKind::Queued { .. }
                 | EventKind::NoteSet { .. }
+                | EventKind::Disconnected
+                | EventKind::Reconnected
                 | EventKind::Revoked { .. } => {}
             }
         }

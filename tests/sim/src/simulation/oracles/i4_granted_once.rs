@@ -47,6 +47,8 @@ impl Oracle for SingleGrantOracle {
                 }
                 EventKind::Queued { .. }
                 | EventKind::NoteSet { .. }
+                | EventKind::Disconnected
+                | EventKind::Reconnected
                 | EventKind::Revoked { .. } => {}
             }
         }

@@ -41,6 +41,8 @@ impl Oracle for MutualExclusionOracle {
                 EventKind::Ended { token: None, .. }
                 | EventKind::Queued { .. }
                 | EventKind::NoteSet { .. }
+                | EventKind::Disconnected
+                | EventKind::Reconnected
                 | EventKind::Revoked { .. } => {}
             }
         }

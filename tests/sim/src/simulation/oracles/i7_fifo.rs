@@ -1,7 +1,7 @@
-//! I7: waiting clients are served in the order in which they came, and no new claim of any kind
-//! overtakes them.
+//! I7: connected waiters are served in the order in which they came, and no new claim of any kind
+//! overtakes them. A disconnected waiter is not granted, and keeps its position.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use leasehold_raft::AppliedBatch;
@@ -11,7 +11,8 @@ use super::Oracle;
 
 #[derive(Default)]
 pub(super) struct FifoOracle {
-    queues: BTreeMap<ResourceName, VecDeque<RequestId>>,
+    queues: BTreeMap<ResourceName, Vec<RequestId>>,
+    disconnected: BTreeSet<RequestId>,
 }
 
 impl Oracle for FifoOracle {
@@ -24,23 +25,31 @@ impl Oracle for FifoOracle {
             let queue = self.queues.entry(event.resource.clone()).or_default();
             match event.kind {
                 EventKind::Queued { place, .. } => {
-                    queue.push_back(event.request);
+                    queue.push(event.request);
                     if place != queue.len() as u64 {
                         return Err(format!("{event:?}: place {} was next", queue.len()));
                     }
                 }
                 EventKind::Granted { token, .. } => {
-                    if let Some(first) = queue.pop_front()
-                        && first != event.request
-                    {
+                    if self.disconnected.contains(&event.request) {
+                        return Err(format!("{token} went to the disconnected {}", event.request));
+                    }
+                    let first = queue.iter().find(|it| !self.disconnected.contains(it));
+                    if let Some(first) = first.filter(|first| **first != event.request) {
                         return Err(format!(
                             "{token} went to {}, {first} was first",
                             event.request
                         ));
                     }
+                    queue.retain(|waiting| *waiting != event.request);
                 }
+                EventKind::Disconnected => _ = self.disconnected.insert(event.request),
+                EventKind::Reconnected => _ = self.disconnected.remove(&event.request),
                 EventKind::NoteSet { .. } | EventKind::Revoked { .. } => {}
-                EventKind::Ended { .. } => queue.retain(|waiting| *waiting != event.request),
+                EventKind::Ended { .. } => {
+                    self.disconnected.remove(&event.request);
+                    queue.retain(|waiting| *waiting != event.request);
+                }
             }
         }
         Ok(())

@@ -139,6 +139,8 @@ impl Oracle for LatencyOracle {
                 EventKind::Ended { .. }
                 | EventKind::Queued { .. }
                 | EventKind::NoteSet { .. }
+                | EventKind::Disconnected
+                | EventKind::Reconnected
                 | EventKind::Revoked { .. } => {}
             }
         }

@@ -80,6 +80,7 @@ impl World {
             caller: waits.caller,
             work_stopped: false,
             connection: Default::default(),
+            is_abandoned: false,
         })
         .await
     }

@@ -185,6 +185,7 @@ impl World {
                         caller: ask.caller,
                         work_stopped: false,
                         connection: Default::default(),
+                        is_abandoned: false,
                     })
                     .await;
             }

@@ -265,11 +265,20 @@ impl HostileClients {
 
     fn release(&mut self) -> lease::ReleaseRequest {
         let lease::Lease { resource, token, .. } = self.lease();
-        lease::ReleaseRequest { resource, token, work_stopped: self.rng.bool() }
+        lease::ReleaseRequest {
+            resource,
+            token,
+            work_stopped: self.rng.bool(),
+            is_abandoned: false,
+        }
     }
 
     fn cancel(&mut self) -> lease::CancelRequest {
-        lease::CancelRequest { request_id: self.request_id(), work_stopped: false }
+        lease::CancelRequest {
+            request_id: self.request_id(),
+            work_stopped: false,
+            is_abandoned: false,
+        }
     }
 
     fn set_note(&mut self) -> lease::SetNoteRequest {

@@ -56,7 +56,7 @@ pub(super) struct Monitor {
     traces: BTreeSet<String>,
     /// For each request id, the principals that have claimed with it, and the resources.
     claimed: BTreeMap<Vec<u8>, Vec<(String, Vec<Requirement>)>>,
-    /// The holder names of the waiting claims.
+    /// The holder names of the waiting claims that were never marked as disconnected.
     waiting: BTreeSet<String>,
     revision: u64,
     violation: Option<Violation>,
@@ -172,8 +172,10 @@ impl Monitor {
         let holder = event.holder.as_str();
         match event.kind {
             EventKind::Queued { .. } => _ = self.waiting.insert(holder.to_owned()),
-            EventKind::NoteSet { .. } | EventKind::Revoked { .. } => {}
-            EventKind::Granted { .. } | EventKind::Ended { .. } => _ = self.waiting.remove(holder),
+            EventKind::Reconnected | EventKind::NoteSet { .. } | EventKind::Revoked { .. } => {}
+            EventKind::Granted { .. } | EventKind::Disconnected | EventKind::Ended { .. } => {
+                self.waiting.remove(holder);
+            }
         }
         self.note_trace(holder, false);
     }
