@@ -225,9 +225,9 @@ impl Admin {
         let mut first = None;
         loop {
             // Read the store first, as `LowerFloorRequest` requires.
-            let StoreStatus { floor, highest_prefix_floor, mark_resets, database_id, .. } =
-                store.status().await?;
-            let (from, token) = (floor.max(highest_prefix_floor), admin.backup().await?.next_token);
+            let status = store.status().await?;
+            let (from, token) = (status.highest_floor(), admin.backup().await?.next_token);
+            let StoreStatus { mark_resets, database_id, .. } = status;
             let before = *first.get_or_insert(from);
             if from <= token {
                 return Ok(LoweredFloor { from: before, floor: from });

@@ -33,7 +33,7 @@ impl Checks<'_> {
             // A new lease would not help against a token that the cluster has not issued. If that
             // was a floor and has been lowered since, the leases below the new floor stay refused.
             let is_real = |mark: u64| last_token.is_none_or(|last| mark <= last + 1);
-            let floor = status.as_ref().map_or(0, |it| it.floor.max(it.highest_prefix_floor));
+            let floor = status.as_ref().map_or(0, |it| it.highest_floor());
             for lease in &server.refused_leases.live {
                 if is_real(lease.mark) || is_real(floor) && lease.token < floor {
                     self.report_refused_lease(lease);
@@ -103,7 +103,7 @@ impl Checks<'_> {
     fn remedy_for_unknown_token(&self, store: &StoreStatus, last_token: Option<u64>) -> String {
         let token = store.last_known_token();
         // The floors come first, because no mark can be reset to a token below them.
-        let floor = store.floor.max(store.highest_prefix_floor);
+        let floor = store.highest_floor();
         let reset = match Some(floor.saturating_sub(1)) > last_token {
             true => "run `leasehold data lower-floor --mistyped`. If the store's config sets this \
                      floor, first correct it, and restart the store"
