@@ -33,8 +33,6 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 const LONGEST_CLAIMS_LISTED: usize = 10;
 /// The maximum grace period of a new cluster.
 const GRACE_PERIOD_MAX_MS: u64 = 366 * 24 * 3_600_000;
-/// The name of a Revoke call in the audit log.
-const REVOCATION: &str = "revocation";
 
 impl Call for pb::NodeInfoRequest {
     const RPC: Rpc = rpcs::NODE_INFO;
@@ -252,7 +250,7 @@ impl Call for pb::RevokeRequest {
             let (own, caller) = (pipeline.clone(), context.clone());
             let commit =
                 async move { own.commit(&caller, Command::Revoke { resource, token }).await };
-            match act.run(pipeline, context, REVOCATION, commit).await? {
+            match act.run(pipeline, context, InterventionKind::Revocation, commit).await? {
                 Outcome { revision, answer: Answer::Claim(lease), .. } => (revision, lease),
                 other => return Err(unexpected(&other.answer)),
             }
@@ -281,9 +279,7 @@ impl Call for pb::ForceReleaseRequest {
         let (resource, token) = (act.resource.clone(), act.token);
         let release =
             async move { release_in_steps(&own, &caller, &resource, token, work_stopped).await };
-        let action =
-            if work_stopped { "forced release without lock-delay" } else { "forced release" };
-        act.run(pipeline, context, action, release).await
+        act.run(pipeline, context, InterventionKind::ForcedRelease { work_stopped }, release).await
     }
 }
 
@@ -292,6 +288,22 @@ struct Intervention {
     resource: ResourceName,
     token: FencingToken,
     reason: String,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum InterventionKind {
+    Revocation,
+    ForcedRelease { work_stopped: bool },
+}
+
+impl InterventionKind {
+    fn name_in_audit_log(self) -> &'static str {
+        match self {
+            Self::Revocation => "revocation",
+            Self::ForcedRelease { work_stopped: false } => "forced release",
+            Self::ForcedRelease { work_stopped: true } => "forced release without lock-delay",
+        }
+    }
 }
 
 impl Intervention {
@@ -306,7 +318,7 @@ impl Intervention {
         self,
         pipeline: &Arc<Pipeline>,
         context: Context,
-        action: &'static str,
+        kind: InterventionKind,
         commit: impl Future<Output = Result<T, Problem>> + Send + 'static,
     ) -> Result<T, Problem> {
         let Self { resource, token, reason } = self;
@@ -314,15 +326,15 @@ impl Intervention {
         let task = async move {
             let result = commit.await;
             if result.is_ok() {
-                own.history.on_forced_release(pb::ForcedRelease {
+                own.history.on_intervention(pb::ForcedRelease {
                     resource: resource.to_string(),
                     token: token.get(),
                     principal: context.call.principal.to_string(),
                     reason: reason.clone(),
-                    is_revocation: action == REVOCATION,
+                    is_revocation: kind == InterventionKind::Revocation,
                 });
             }
-            let reason = format!("token {token}: {reason}");
+            let (action, reason) = (kind.name_in_audit_log(), format!("token {token}: {reason}"));
             AuditGuard::begin(&context, action, resource.as_str(), &reason).record(&result);
             drop(reply.send(result));
         };

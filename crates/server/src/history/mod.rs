@@ -308,7 +308,7 @@ impl History {
     }
 
     /// Records the reason for a revocation or a forced release, because the Raft log lacks it.
-    pub(crate) fn on_forced_release(&self, forced: pb::ForcedRelease) {
+    pub(crate) fn on_intervention(&self, forced: pb::ForcedRelease) {
         push_bounded(&mut self.state.lock().forced, forced);
     }
 
