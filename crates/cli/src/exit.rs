@@ -145,3 +145,12 @@ macro_rules! from_problems {
 }
 
 from_problems!(AccessRefusal, BadField, Refusal, StoreRefusal, Fault);
+
+/// Appends `advice` to the message, if the error has this exit code.
+pub(crate) fn with_advice(error: impl Into<Failure>, code: u8, advice: &str) -> Failure {
+    let mut failure = error.into();
+    if failure.code == code {
+        failure.message += advice;
+    }
+    failure
+}
