@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_api::Problem;
@@ -50,7 +51,7 @@ pub enum Error {
     #[error(
         "the lease is lost ({0}), so another client may hold the resource; acquire a new lease"
     )]
-    Lost(LostReason),
+    Lost(Loss),
 }
 
 impl Error {
@@ -174,6 +175,44 @@ impl fmt::Display for WaitOver {
     }
 }
 
+/// The loss of a lease, with its reason and its cause.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub struct Loss {
+    /// Why the lease is lost.
+    pub reason: LostReason,
+    /// What has prevented renewals since the last confirmed one, as text for people: the last error
+    /// with the node's address, and the length of a pause of this process. A suspended machine and a
+    /// blocked runtime also count as pauses.
+    pub cause: Option<Arc<str>>,
+}
+
+impl Loss {
+    /// The store's refusal, if that is how the lease was lost.
+    pub const fn store_refusal(&self) -> Option<StoreRefusal> {
+        self.reason.store_refusal()
+    }
+}
+
+impl fmt::Display for Loss {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.reason)?;
+        self.cause.iter().try_for_each(|cause| write!(f, "; {cause}"))
+    }
+}
+
+impl From<LostReason> for Loss {
+    fn from(reason: LostReason) -> Self {
+        Self { reason, cause: None }
+    }
+}
+
+impl From<Loss> for Error {
+    fn from(loss: Loss) -> Self {
+        Self::Lost(loss)
+    }
+}
+
 /// Why a lease is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 #[non_exhaustive]
@@ -183,7 +222,7 @@ pub enum LostReason {
     #[error("no renewal was confirmed in time")]
     ValidityExpired,
     /// The validity ran out after [`max_hold`](crate::AcquireBuilder::max_hold).
-    #[error("it was not renewed after its max_hold")]
+    #[error("it has reached its max_hold")]
     MaxHold,
     /// The validity ran out after an operator had revoked the lease.
     #[error("an operator revoked it")]

@@ -71,6 +71,12 @@ pub fn discard(lease: &LeaseGuard) -> impl Future<Output = Result<(), Error>> + 
     lease.send_end(true)
 }
 
+/// What has prevented renewals of the lease since the last confirmed one, as in
+/// [`Loss::cause`](crate::Loss::cause). For a program that stops its work without a stop notice.
+pub fn renewal_failure_cause(lease: &LeaseGuard) -> Option<std::sync::Arc<str>> {
+    lease.lease().view.current_cause()
+}
+
 /// Fails with `WRONG_DATABASE` if the client's stores do not all use the same database.
 pub async fn check_one_database(store: &StoreClient) -> Result<(), Error> {
     store.database_id().await.map(drop)

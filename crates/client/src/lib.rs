@@ -78,6 +78,11 @@
 //! # }
 //! ```
 //!
+//! # Monitoring
+//!
+//! The client logs each stop notice and each loss once, with `tracing`. The line has the resource,
+//! the token, the reason and [the cause](Loss::cause). [`Client::stats`] has the numbers for metrics.
+//!
 //! # Timeouts and retries
 //!
 //! A timeout means that the outcome is unknown, not that the request failed. So the client retries
@@ -140,11 +145,12 @@ mod tests;
 mod transport;
 
 pub use config::{ClientConfig, StoreConfig};
-pub use error::{Error, LostReason, WaitOver};
+pub use error::{Error, Loss, LostReason, WaitOver};
 pub use grant::Grant;
 pub use lease::acquire::AcquireBuilder;
 pub use lease::client::Client;
 pub use lease::guard::LeaseGuard;
+pub use lease::monitor::Stats;
 pub use lease::unary::{
     CancelResult, LeaseStatus, Listing, ReleaseResult, ResourceStatus, WaitingStatus,
 };

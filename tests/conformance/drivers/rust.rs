@@ -62,6 +62,18 @@ impl Driver {
                 guard().check().map_err(Error::Lost)?;
                 return Ok(json!({"remaining": self.remaining(guard())}));
             }
+            "stats" => {
+                let stats = self.client.stats();
+                return Ok(json!({
+                    "held": stats.held,
+                    "waiting": stats.waiting,
+                    "grants": stats.grants,
+                    "losses": stats.losses,
+                    "failed_renewals": stats.failed_renewals,
+                    "wait_time": stats.wait_time.as_millis(),
+                    "min_remaining": stats.min_remaining.map(|time| time.as_millis()),
+                }));
+            }
             "should_stop" => return Ok(json!({"should_stop": guard().should_stop()})),
             "cancel" => claim.cancel.notify_one(),
             op @ ("release" | "abandon") => guard().end(op == "release").await?,
@@ -134,7 +146,12 @@ impl Driver {
                         println!("{}", json!({"event": "unavailable", "of": of}));
                         continue;
                     }
-                    leader => leader.expect("the runner lets the client observe"),
+                    Err(error) => {
+                        let (error, message) = (error.reason(), error.to_string());
+                        let event = json!({"event": "failed", "of": of, "error": error, "message": message});
+                        return println!("{event}");
+                    }
+                    Ok(leader) => leader,
                 };
                 let token = leader.as_ref().map(|leader| leader.token.to_string());
                 let note = leader.as_ref().map(|leader| leader.note.as_str());
@@ -227,7 +244,9 @@ fn with_options<T>(mut acquire: AcquireBuilder<T>, request: &Value) -> AcquireBu
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     tracing_subscriber::fmt().with_writer(std::io::stderr).with_ansi(false).init();
     let clock = Arc::<SuspendedClock>::default();
-    let client = Client::new(ClientConfig { clock: clock.clone(), ..ClientConfig::from_env()? })?;
+    let client = ClientConfig::from_env()
+        .and_then(|config| Client::new(ClientConfig { clock: clock.clone(), ..config }))
+        .inspect_err(|error| eprintln!("{error}"))?;
     let driver = Arc::new(Driver { client, clock });
     let mut claims = HashMap::<Option<u64>, Arc<Claim>>::new();
     let mut lines = BufReader::new(tokio::io::stdin()).lines();

@@ -120,7 +120,7 @@ async fn renew_if_aged(client: &Client, lease: &LeaseGuard) -> Result<Moment, Er
     }
     let renewed = client.renew(&[], &[lease.request_id()]).await?.remove(0)?;
     if renewed.is_revoked {
-        return Err(Error::Lost(LostReason::Revoked));
+        return Err(Error::Lost(LostReason::Revoked.into()));
     }
     Ok(valid_until_from_response(now, Duration::from_millis(renewed.valid_for_ms)))
 }

@@ -5,8 +5,8 @@ use std::io;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use leasehold_client::internal::{TTL_DEFAULT, discard};
-use leasehold_client::{Client, Error, LeaseGuard, LeaseState};
+use leasehold_client::internal::{TTL_DEFAULT, discard, renewal_failure_cause};
+use leasehold_client::{Client, Error, LeaseGuard, LeaseState, Loss, LostReason};
 use leasehold_clock::{Clock, MachineClock};
 
 use super::claim::{ClaimArgs, ClaimOptions, ClaimResult, KindArgs, NESTED, await_release};
@@ -234,9 +234,7 @@ pub(super) async fn conclude(
             (false, Err(Failure::new(TIMED_OUT, "TIMED_OUT", message)))
         }
         Ok(Outcome::LeaseLost) => {
-            let name = lease.resource();
-            let how = if lease.is_revoked() { "was revoked by an operator" } else { "is lost" };
-            let message = format!("the lease on {name} {how}; the command was stopped");
+            let message = describe_loss(&lease);
             if !lease.is_revoked() && !matches!(lease.state(), LeaseState::Held { .. }) {
                 drop(lease);
                 // An error is ignored, because the lease expires anyway.
@@ -255,6 +253,21 @@ pub(super) async fn conclude(
     result.and_then(|exit| ended.map(|()| exit))
 }
 
+/// Explains why the command was stopped.
+fn describe_loss(lease: &LeaseGuard) -> String {
+    let (name, token) = (lease.resource(), lease.token());
+    if lease.is_revoked() {
+        return format!("the lease on {name} was revoked by an operator; the command was stopped");
+    }
+    // The watchdog stops the command shortly before the client considers the lease lost.
+    let loss = lease.stop_reason().unwrap_or_else(|| {
+        let mut loss = Loss::from(LostReason::ValidityExpired);
+        loss.cause = renewal_failure_cause(lease);
+        loss
+    });
+    format!("the lease on {name} is lost; the command was stopped (token {token}: {loss})")
+}
+
 /// Releases the lease. Fails only if another process has ended it, because the command may then
 /// have run concurrently with the next holder. An expiry is harmless, because the watchdog stops
 /// the command first.
@@ -266,7 +279,7 @@ async fn release_lease(
     let (name, mut was_ended) = (lease.resource(), false);
     let release = async {
         let answer = if skips_lock_delay { discard(&lease).await } else { lease.end(false).await };
-        was_ended = matches!(answer, Err(Error::Lost(why)) if why.store_refusal().is_none())
+        was_ended = matches!(&answer, Err(Error::Lost(why)) if why.store_refusal().is_none())
             && !lease.bound().has_come(&MachineClock.read());
         answer
     };

@@ -198,7 +198,9 @@ pub(crate) fn run(Cli { common, command }: &Cli) -> Result<Exit, Failure> {
         Command::Watchdog(args) => return watchdog::run(args),
         Command::Gate(args) => return gate::run(args),
     };
-    start_log(log, LogConfig { format: LogFormat::Text, filter: "error".to_owned() })?;
+    // The commands report a lost lease themselves, so the library's line would be a duplicate.
+    let filter = "error,leasehold_client::lease::monitor=off".to_owned();
+    start_log(log, LogConfig { format: LogFormat::Text, filter })?;
     let threads = if let Command::Bench(args) = command { args.threads.into() } else { 1 };
     runtime(threads)?.block_on(work)
 }

@@ -213,6 +213,7 @@ impl<T> AcquireBuilder<T> {
         resource: &str,
         waited: Duration,
     ) -> Result<LeaseGuard, Error> {
+        let _timer = self.client.monitor().begin_wait();
         if self.wait != Duration::MAX {
             return match self.claim_within(resource, self.wait.saturating_sub(waited)).await {
                 // Boxed, because this future is large and most calls do not need it.

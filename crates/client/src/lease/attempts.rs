@@ -141,9 +141,9 @@ mod tests {
     fn an_attempt_times_out_once_and_can_still_be_answered_late() {
         let mut attempts = Attempts::default();
         let number = attempts.open(sent(1), SECOND, ());
-        assert_eq!(attempts.take_timed_out(SECOND - Duration::from_nanos(1)), []);
+        assert_eq!(attempts.take_timed_out(SECOND - Duration::from_nanos(1)), [0_u64; 0]);
         assert_eq!(attempts.take_timed_out(SECOND), [number]);
-        assert_eq!(attempts.take_timed_out(SECOND * 2), []);
+        assert_eq!(attempts.take_timed_out(SECOND * 2), [0_u64; 0]);
         assert!(attempts.complete(number).is_some());
     }
 

@@ -50,6 +50,7 @@ pub struct Claims {
     /// The error of the last connection attempt. `None` if it succeeded.
     unreachable: Option<Fault>,
     events: Vec<(ClaimKey, ClaimEvent)>,
+    failed_renewals: u64,
 }
 
 /// A claim, with its current keys in the indexes `by_request`, `sends` and `ticks`.
@@ -88,6 +89,7 @@ impl Claims {
             suspect: false,
             unreachable: None,
             events: Vec::new(),
+            failed_renewals: 0,
         }
     }
 
@@ -286,6 +288,9 @@ impl Claims {
         let (items, retry_after) = split_per_claim(answer, to_send, about.len());
         for ((key, request), item) in about.into_iter().zip(items) {
             if self.by_request.get(&request) == Some(&key) {
+                if matches!(item, Item::Problem(_)) {
+                    self.count_failure(key, number);
+                }
                 self.update_claim(key, now, |claim, step| {
                     deliver(claim, number, answered.sent, to_send, &item, retry_after, step);
                 });
@@ -353,6 +358,18 @@ impl Claims {
     /// Takes the events to report to the application, in order.
     pub fn take_events(&mut self) -> Vec<(ClaimKey, ClaimEvent)> {
         std::mem::take(&mut self.events)
+    }
+
+    /// The number of renewals of leases that have failed since the last call.
+    pub fn take_failed_renewals(&mut self) -> u64 {
+        std::mem::take(&mut self.failed_renewals)
+    }
+
+    /// The number of leases whose renewal is due, but not sent.
+    pub fn count_due_renewals(&self) -> u64 {
+        let due = self.sends.range(..=(self.at, ClaimKey(u64::MAX)));
+        due.filter(|(_, key)| self.entries.get(key).is_some_and(|it| it.claim.is_held())).count()
+            as u64
     }
 
     fn due_messages(&self) -> Vec<(ClaimKey, MessageKind)> {
@@ -446,11 +463,20 @@ impl Claims {
     ) {
         for (key, request) in about {
             if self.by_request.get(&request) == Some(&key) {
+                if in_doubt {
+                    self.count_failure(key, number);
+                }
                 self.update_claim(key, now, |claim, step| {
                     claim.on_attempt_unanswered(number, in_doubt, step)
                 });
             }
         }
+    }
+
+    /// Counts a failed attempt if it is the latest renewal of a lease.
+    fn count_failure(&mut self, key: ClaimKey, number: u64) {
+        let is_renewal = self.entries.get(&key).is_some_and(|it| it.claim.awaits_renewal(number));
+        self.failed_renewals += u64::from(is_renewal);
     }
 
     fn advance_to(&mut self, now: &Reading) {

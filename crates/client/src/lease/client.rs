@@ -12,6 +12,7 @@ use tonic::{Response, Status};
 use crate::config::{CheckedConfig, ClientConfig};
 use crate::error::{Error, outcome_unknown, shutdown_error};
 use crate::lease::claims::ClaimKey;
+use crate::lease::monitor::{Monitor, Stats};
 use crate::lease::session::{EndRequest, SessionHandle};
 use crate::transport::identity::{Identity, Purpose};
 use crate::transport::retry::Retrier;
@@ -32,6 +33,7 @@ pub struct Client {
 #[derive(Debug)]
 struct Inner {
     identity: Arc<Identity>,
+    monitor: Arc<Monitor>,
     session: OnceLock<SessionHandle>,
     next_key: AtomicU64,
     is_closed: AtomicBool,
@@ -58,6 +60,7 @@ impl Client {
         let config = CheckedConfig::try_from(config)?;
         let inner = Inner {
             identity: Arc::new(Identity::new(config.clone())),
+            monitor: Arc::new(Monitor::new(Arc::clone(&config.clock))),
             session: OnceLock::new(),
             next_key: AtomicU64::new(1),
             is_closed: AtomicBool::new(false),
@@ -81,6 +84,13 @@ impl Client {
         let (reply, answer) = oneshot::channel();
         self.session().end(EndRequest::Holds(resource.to_owned(), reply));
         answer.await.unwrap_or(false)
+    }
+
+    /// A snapshot of the statistics of this client and its clones, including the leases that
+    /// recipes hold. It sends no request, and its cost does not grow with the number of leases. It
+    /// also works outside of a runtime, and after [`close`](Self::close).
+    pub fn stats(&self) -> Stats {
+        self.inner.monitor.stats()
     }
 
     /// Ends all claims of this client and its clones, and waits for the cluster's responses. All
@@ -125,6 +135,10 @@ impl Client {
         &self.inner.retrier.config
     }
 
+    pub(crate) fn monitor(&self) -> &Monitor {
+        &self.inner.monitor
+    }
+
     pub(crate) fn identity(&self) -> &Identity {
         &self.inner.identity
     }
@@ -158,8 +172,10 @@ impl Client {
     }
 
     pub(crate) fn session(&self) -> &SessionHandle {
-        let Inner { identity, session, .. } = &*self.inner;
-        session.get_or_init(|| SessionHandle::start(self.config().clone(), Arc::clone(identity)))
+        let Inner { identity, monitor, session, .. } = &*self.inner;
+        session.get_or_init(|| {
+            SessionHandle::start(self.config().clone(), Arc::clone(identity), Arc::clone(monitor))
+        })
     }
 
     pub(crate) fn next_key(&self) -> ClaimKey {

@@ -9,11 +9,12 @@ use futures_util::future::Shared;
 use leasehold_types::{ClusterId, FencingToken, GrantProof, LeaseKind, RequestId};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::error::{Error, LostReason, shutdown_error};
+use crate::error::{Error, Loss, LostReason, shutdown_error};
 use crate::grant::Grant;
 use crate::lease::claims::ClaimKey;
 use crate::lease::client::Client;
 use crate::lease::held::HeldLease;
+use crate::lease::monitor::LeaseLabel;
 use crate::lease::session::EndRequest;
 use crate::lease::validity::{LeaseState, Moment};
 use crate::lease::view::SharedView;
@@ -40,6 +41,8 @@ pub struct LeaseGuard {
 
 impl LeaseGuard {
     pub(crate) fn new(lease: Arc<HeldLease>, client: Client, has_hold_at_least: bool) -> Self {
+        let (key, resource, token) = (lease.key, lease.fenced_as.clone(), lease.token);
+        lease.view.start_monitoring(LeaseLabel { key, resource, token });
         Self {
             lease,
             client,
@@ -147,12 +150,12 @@ impl LeaseGuard {
     /// Returns the token if the lease is valid now. Reads the clock on each call.
     ///
     /// # Errors
-    /// The [`LostReason`] if the lease is lost. A lost lease never becomes valid again.
+    /// The [`Loss`] if the lease is lost. A lost lease never becomes valid again.
     ///
     /// # Examples
     /// ```no_run
     /// # use leasehold_client::*;
-    /// # async fn example(lease: LeaseGuard) -> Result<(), LostReason> {
+    /// # async fn example(lease: LeaseGuard) -> Result<(), Loss> {
     /// # async fn write_batch(_: u32, _: types::FencingToken) {}
     /// for batch in 0..100 {
     ///     let token = lease.check()?;
@@ -160,7 +163,7 @@ impl LeaseGuard {
     /// }
     /// # Ok(()) }
     /// ```
-    pub fn check(&self) -> Result<FencingToken, LostReason> {
+    pub fn check(&self) -> Result<FencingToken, Loss> {
         self.lease.check()
     }
 
@@ -195,6 +198,13 @@ impl LeaseGuard {
         self.lease.wait_for(|state| state.should_stop().then_some(())).await;
     }
 
+    /// Why the work must stop: the loss of the lease, or else the loss that its
+    /// [stop notice](Self::notice) announces. `None` if there is neither. A release and the hand-over
+    /// of a [shard](crate::Shard) are no such reasons. Reads the clock on each call.
+    pub fn stop_reason(&self) -> Option<Loss> {
+        self.lease.view.stop_reason()
+    }
+
     /// Whether the client has learned that an operator has revoked the lease. The holder then has a
     /// [stop notice](Self::notice). The lease is no longer renewed, and is valid until its
     /// [`bound`](Self::bound).
@@ -224,7 +234,7 @@ impl LeaseGuard {
     /// Waits until the lease is lost, because the cluster ended it, no renewal succeeded in time,
     /// or a store refused its token. A loss while the machine was suspended is noticed within 200
     /// ms of waking up. Cancel safe.
-    pub async fn lost(&self) -> LostReason {
+    pub async fn lost(&self) -> Loss {
         self.lease.lost().await
     }
 
@@ -245,7 +255,7 @@ impl LeaseGuard {
     /// # use leasehold_client::*;
     /// # async fn example(lease: LeaseGuard) -> Result<(), Error> {
     /// match lease.release().await {
-    ///     Err(Error::Lost(reason)) => eprintln!("the job outlived its lease: {reason}"),
+    ///     Err(Error::Lost(loss)) => eprintln!("the job outlived its lease: {loss}"),
     ///     result => result?,
     /// }
     /// # Ok(()) }
@@ -283,7 +293,7 @@ impl LeaseGuard {
             match self.lease.view.mark_lost(LostReason::Released) {
                 // The background task ends a lost lease by itself. Sending cannot fail, because the
                 // receiver still exists.
-                Some(reason) if !reason.keeps_claim() => _ = reply.send(Err(Error::Lost(reason))),
+                Some(loss) if !loss.reason.keeps_claim() => _ = reply.send(Err(loss.into())),
                 _ => {
                     let (key, reply) = (self.lease.key, Some(reply));
                     self.client.session().end(EndRequest::Release {
@@ -296,10 +306,10 @@ impl LeaseGuard {
             answer.shared()
         };
         let answer = self.release.get_or_init(begin).clone();
-        let refused = self.check().err().filter(|reason| reason.keeps_claim());
+        let refused = self.check().err().filter(|loss| loss.reason.keeps_claim());
         async move {
             let answer = answer.await.unwrap_or_else(|_| Err(shutdown_error()));
-            refused.map_or(answer, |reason| Err(Error::Lost(reason)))
+            refused.map_or(answer, |loss| Err(loss.into()))
         }
     }
 
@@ -309,7 +319,8 @@ impl LeaseGuard {
     pub fn leave(self) -> Moment {
         let bound = self.bound();
         // If the lease has already ended, its release must continue.
-        if self.lease.view.mark_lost(LostReason::Released).is_none_or(LostReason::keeps_claim) {
+        if self.lease.view.mark_lost(LostReason::Released).is_none_or(|it| it.reason.keeps_claim())
+        {
             self.client.session().end(EndRequest::Leave(self.lease.key));
         }
         bound

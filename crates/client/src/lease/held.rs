@@ -10,7 +10,7 @@ use leasehold_types::{Address, ClusterId, FencingToken, LeaseKind, RequestId, Re
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::error::{Error, LostReason};
+use crate::error::{Error, Loss};
 use crate::lease::claims::ClaimKey;
 use crate::lease::validity::LeaseState;
 use crate::lease::view::SharedView;
@@ -38,12 +38,12 @@ pub(crate) struct HeldLease {
 }
 
 impl HeldLease {
-    pub(crate) fn check(&self) -> Result<FencingToken, LostReason> {
-        self.view.state().remaining().map(|_| self.token)
+    pub(crate) fn check(&self) -> Result<FencingToken, Loss> {
+        self.view.loss().map_or(Ok(self.token), Err)
     }
 
-    pub(crate) async fn lost(&self) -> LostReason {
-        self.wait_for(|state| state.remaining().err()).await
+    pub(crate) async fn lost(&self) -> Loss {
+        self.wait_for(|_| self.view.loss()).await
     }
 
     /// Waits until `find` returns a value for the state. Also polls the clock, because the
@@ -89,7 +89,9 @@ mod tests {
     use leasehold_net::Tokio;
 
     use super::*;
+    use crate::LostReason;
     use crate::internal::Validity;
+    use crate::lease::monitor::Monitor;
 
     const HOUR: Duration = Duration::from_secs(3_600);
 
@@ -106,7 +108,8 @@ mod tests {
     async fn expiry_during_suspend_is_detected_without_the_background_task() {
         let clock = Arc::new(TestClock::default());
         let validity = Validity::proven(clock.read(), HOUR, HOUR);
-        let view = Arc::new(SharedView::new(clock.clone(), validity, Duration::ZERO));
+        let monitor = Arc::new(Monitor::new(clock.clone()));
+        let view = Arc::new(SharedView::new(monitor, validity, Duration::ZERO));
         let resource = ResourceName::new("r").expect("a name");
         let token = FencingToken::new(1).expect("not zero");
         let lease = HeldLease {
@@ -132,6 +135,6 @@ mod tests {
         }
         clock.0.lock().boot += HOUR;
         let noticed = tokio::time::timeout(Duration::from_secs(30), waiting).await;
-        assert_eq!(noticed, Ok(LostReason::ValidityExpired));
+        assert_eq!(noticed.map(|loss| loss.reason), Ok(LostReason::ValidityExpired));
     }
 }

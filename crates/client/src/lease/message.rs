@@ -65,6 +65,19 @@ impl Reply {
             _ => None,
         }
     }
+
+    /// The problem of the request, or of its first failed renewal. A refusal that reports the end
+    /// of a claim does not count, because it concerns only that claim.
+    pub(crate) fn error(&self) -> Option<&Problem> {
+        let is_error = |problem: &&Problem| !matches!(problem.reason(), "ENDED" | "NOT_HOLDER");
+        match self {
+            Self::Failed { problem, .. } => Some(problem).filter(is_error),
+            Self::Renewed(results) => {
+                results.iter().filter_map(|it| it.as_ref().err()).find(is_error)
+            }
+            _ => None,
+        }
+    }
 }
 
 /// A grant that a node has pushed. It does not include the lease's validity.

@@ -12,6 +12,7 @@ pub(crate) mod connection;
 pub(crate) mod guard;
 pub(crate) mod held;
 pub(crate) mod message;
+pub(crate) mod monitor;
 pub(crate) mod owners;
 pub(crate) mod session;
 pub(crate) mod unary;

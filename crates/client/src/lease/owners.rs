@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use leasehold_clock::Clock;
 use leasehold_net::Runtime;
 use leasehold_types::{ClusterId, Fault, LeaseKind, ResourceName};
 use tokio::sync::oneshot;
@@ -14,6 +13,7 @@ use crate::error::{Error, LostReason};
 use crate::lease::claim::ClaimEvent;
 use crate::lease::claims::ClaimKey;
 use crate::lease::held::{HeldLease, Writers};
+use crate::lease::monitor::Monitor;
 use crate::lease::validity::Validity;
 use crate::lease::view::SharedView;
 
@@ -23,7 +23,7 @@ pub(crate) type ReleaseReply = oneshot::Sender<Result<(), Error>>;
 /// The owners of all claims that have not ended.
 #[derive(Debug)]
 pub(crate) struct Owners {
-    clock: Arc<dyn Clock>,
+    monitor: Arc<Monitor>,
     runtime: Arc<dyn Runtime>,
     /// The cluster id of the latest session. New leases are tagged with it.
     pub(crate) cluster_id: Option<ClusterId>,
@@ -51,8 +51,8 @@ enum Role {
 }
 
 impl Owners {
-    pub(crate) fn new(clock: Arc<dyn Clock>, runtime: Arc<dyn Runtime>, hold: Weak<()>) -> Self {
-        Self { clock, runtime, cluster_id: None, hold, owners: BTreeMap::new() }
+    pub(crate) fn new(monitor: Arc<Monitor>, runtime: Arc<dyn Runtime>, hold: Weak<()>) -> Self {
+        Self { monitor, runtime, cluster_id: None, hold, owners: BTreeMap::new() }
     }
 
     pub(crate) fn add(
@@ -98,7 +98,7 @@ impl Owners {
             ClaimEvent::Granted { token, slot, request, ttl, validity } => {
                 owner._hold = self.hold.upgrade();
                 let view =
-                    Arc::new(SharedView::new(Arc::clone(&self.clock), validity, owner.notice));
+                    Arc::new(SharedView::new(Arc::clone(&self.monitor), validity, owner.notice));
                 let lease = Arc::new(HeldLease {
                     key,
                     resource: owner.resource.clone(),
@@ -125,11 +125,20 @@ impl Owners {
             ClaimEvent::ValidityChanged(validity) => return owner.update_validity(validity),
             ClaimEvent::Lost(reason) => {
                 if let Role::Holding(view) = &owner.role {
-                    view.mark_lost(reason);
+                    let is_released =
+                        view.mark_lost(reason).is_some_and(|it| it.reason == LostReason::Released);
+                    // The application's release is still on its way to this task.
+                    if is_released && matches!(reason, LostReason::Ended(_) | LostReason::NotHolder)
+                    {
+                        view.on_release_missed();
+                    }
                 }
             }
             ClaimEvent::Over(outcome) => {
-                if let Some(reply) = self.owners.remove(&key).and_then(|owner| owner.release) {
+                if let Some(Owner { release: Some(reply), role, .. }) = self.owners.remove(&key) {
+                    if let (Role::Holding(view), Ok(false)) = (role, &outcome) {
+                        view.on_release_missed();
+                    }
                     answer(reply, outcome);
                 }
             }
@@ -162,14 +171,14 @@ fn answer(reply: ReleaseReply, outcome: Result<bool, Fault>) {
     // Fails only if the application has stopped waiting.
     let _ = reply.send(match outcome {
         Ok(true) => Ok(()),
-        Ok(false) => Err(Error::Lost(LostReason::NotHolder)),
+        Ok(false) => Err(Error::Lost(LostReason::NotHolder.into())),
         Err(fault) => Err(fault.into()),
     });
 }
 
 #[cfg(test)]
 mod tests {
-    use leasehold_clock::Reading;
+    use leasehold_clock::{Clock, Reading};
     use leasehold_net::Tokio;
     use leasehold_types::{FencingToken, LeaseTtl, RequestId};
     use parking_lot::Mutex;
@@ -190,7 +199,8 @@ mod tests {
 
     fn granted() -> (Arc<TestClock>, Owners, Arc<HeldLease>) {
         let clock = Arc::new(TestClock::default());
-        let mut owners = Owners::new(clock.clone(), Arc::new(Tokio), Weak::new());
+        let mut owners =
+            Owners::new(Arc::new(Monitor::new(clock.clone())), Arc::new(Tokio), Weak::new());
         let (reply, mut answer) = oneshot::channel();
         let resource = ResourceName::new("r").expect("a name");
         owners.add(KEY, (resource, LeaseKind::Exclusive), Duration::ZERO, reply);
@@ -213,7 +223,7 @@ mod tests {
             owners
                 .report(KEY, ClaimEvent::ValidityChanged(Validity::proven(clock.read(), TTL, TTL)))
         );
-        assert_eq!(guard.check(), Err(LostReason::Released));
+        assert_eq!(guard.check().map_err(|loss| loss.reason), Err(LostReason::Released));
     }
 
     #[test]
@@ -221,10 +231,10 @@ mod tests {
         let (clock, mut owners, guard) = granted();
         let later = Reading { monotonic: TTL, raw: TTL, boot: TTL };
         *clock.0.lock() = later;
-        assert_eq!(guard.check(), Err(LostReason::ValidityExpired));
+        assert_eq!(guard.check().map_err(|loss| loss.reason), Err(LostReason::ValidityExpired));
         assert!(
             !owners.report(KEY, ClaimEvent::ValidityChanged(Validity::proven(later, TTL, TTL)))
         );
-        assert_eq!(guard.check(), Err(LostReason::ValidityExpired));
+        assert_eq!(guard.check().map_err(|loss| loss.reason), Err(LostReason::ValidityExpired));
     }
 }

@@ -32,6 +32,7 @@ use crate::lease::claims::{ClaimKey, Claims};
 use crate::lease::connection::Connection;
 use crate::lease::held::{CLOCK_POLL_INTERVAL, HeldLease};
 use crate::lease::message::{Command, Reply};
+use crate::lease::monitor::Monitor;
 use crate::lease::owners::{Owners, ReleaseReply};
 use crate::lease::validity::Moment;
 use crate::lease::wire::{NodeMessage, Welcome};
@@ -97,11 +98,15 @@ pub(crate) struct SessionHandle {
 
 impl SessionHandle {
     /// Starts the background task on the current runtime.
-    pub(crate) fn start(config: CheckedConfig, identity: Arc<Identity>) -> Self {
+    pub(crate) fn start(
+        config: CheckedConfig,
+        identity: Arc<Identity>,
+        monitor: Arc<Monitor>,
+    ) -> Self {
         let (requests, received) = mpsc::channel(REQUESTS_MAX);
         let (endings, ended) = mpsc::unbounded_channel();
         let runtime = Arc::clone(&config.runtime);
-        runtime.spawn(Session::new(config, identity, received, ended).run().boxed());
+        runtime.spawn(Session::new(config, identity, monitor, received, ended).run().boxed());
         Self { requests, endings }
     }
 
@@ -127,6 +132,7 @@ type OldStream = (Connection, Range<u64>);
 struct Session {
     config: CheckedConfig,
     identity: Arc<Identity>,
+    monitor: Arc<Monitor>,
     requests: Option<mpsc::Receiver<Request>>,
     endings: Option<mpsc::UnboundedReceiver<EndRequest>>,
     claims: Claims,
@@ -142,8 +148,6 @@ struct Session {
     is_leaving: bool,
     /// Earlier streams with unanswered attempts, oldest first.
     old_streams: Vec<OldStream>,
-    /// Whether the current slowdown has been logged.
-    is_slowness_logged: bool,
     /// A connection attempt in progress: for a first stream, or for a stream that replaces the
     /// current one.
     dial: Option<Dial>,
@@ -172,6 +176,7 @@ impl Session {
     fn new(
         config: CheckedConfig,
         identity: Arc<Identity>,
+        monitor: Arc<Monitor>,
         requests: mpsc::Receiver<Request>,
         endings: mpsc::UnboundedReceiver<EndRequest>,
     ) -> Self {
@@ -185,7 +190,7 @@ impl Session {
         Self {
             claims: Claims::new(settings, Arc::clone(&config.random), started),
             owners: Owners::new(
-                Arc::clone(&config.clock),
+                Arc::clone(&monitor),
                 Arc::clone(&config.runtime),
                 identity.leases(),
             ),
@@ -198,7 +203,6 @@ impl Session {
             connection: None,
             is_leaving: false,
             old_streams: Vec::new(),
-            is_slowness_logged: false,
             dial: None,
             late_dials: FuturesUnordered::new(),
             redial: Backoff::up_to(MAX_DELAY),
@@ -206,6 +210,7 @@ impl Session {
             leader_elsewhere: None,
             faults_in_a_row: 0,
             identity,
+            monitor,
             config,
         }
     }
@@ -217,6 +222,7 @@ impl Session {
             // Read the clock once for all ready events. This is safe, because `step` reads it again
             // before it sends anything.
             let now = self.config.clock.read();
+            self.monitor.record_awake(now);
             self.on_event(event, now);
             for _ in 1..EVENT_BATCH_MAX {
                 match self.next_event(ready(())).await {
@@ -318,7 +324,13 @@ impl Session {
     /// Reports leases that are no longer valid, and only then sends messages.
     fn step(&mut self) {
         let now = self.config.clock.read();
+        self.monitor.record_awake(now);
         self.claims.tick(now);
+        if self.count_failed_renewals()
+            && let Some(Connection { address, .. }) = &self.connection
+        {
+            self.monitor.record_error(address, &format_args!("no response from {address}"), now);
+        }
         if self.claims.is_stream_suspect() {
             self.leave(&outcome_unknown("the node does not respond"), now);
         }
@@ -371,6 +383,15 @@ impl Session {
         }
     }
 
+    /// Adds the renewals that have just failed to the statistics. Returns whether there are any.
+    fn count_failed_renewals(&mut self) -> bool {
+        let count = self.claims.take_failed_renewals();
+        if count > 0 {
+            self.monitor.count_failed_renewals(count);
+        }
+        count > 0
+    }
+
     fn survey_in_background(&self) {
         let identity = Arc::clone(&self.identity);
         self.config.runtime.spawn(async move { identity.survey().await }.boxed());
@@ -399,25 +420,16 @@ impl Session {
         }
     }
 
-    /// Adds the slow node and the measured times to an error, or logs them when a lease ends.
-    fn annotate_slowness(&mut self, event: &mut ClaimEvent) {
-        let old = self.old_streams.iter().map(|(old, numbers)| (old, numbers.clone()));
-        let mut streams = old.chain(self.connection.iter().map(|current| (current, 0..u64::MAX)));
-        let mut find =
-            || streams.find_map(|(it, its)| self.claims.describe_slowness(&it.address, its));
-        match event {
-            ClaimEvent::Failed(Error::Fault(Fault::OutcomeUnknown { why }))
-            | ClaimEvent::Over(Err(Fault::OutcomeUnknown { why })) => {
-                why.extend(find().map(|slowness| format!(": {slowness}")));
-            }
-            // Log for every loss reason, because the application can give up a lease just before
-            // its validity runs out.
-            ClaimEvent::Lost(_) if !self.is_slowness_logged => {
-                let Some(slowness) = find() else { return };
-                tracing::error!("a lease ended while its renewal was unanswered: {slowness}");
-                self.is_slowness_logged = true;
-            }
-            _ => {}
+    /// Adds the slow node and the measured times to an error.
+    fn annotate_slowness(&self, event: &mut ClaimEvent) {
+        if let ClaimEvent::Failed(Error::Fault(Fault::OutcomeUnknown { why }))
+        | ClaimEvent::Over(Err(Fault::OutcomeUnknown { why })) = event
+        {
+            let old = self.old_streams.iter().map(|(old, numbers)| (old, numbers.clone()));
+            let mut streams = old.chain(self.connection.iter().map(|it| (it, 0..u64::MAX)));
+            let found =
+                streams.find_map(|(it, its)| self.claims.describe_slowness(&it.address, its));
+            why.extend(found.map(|slowness| format!(": {slowness}")));
         }
     }
 
@@ -444,11 +456,16 @@ impl Session {
     }
 
     fn on_response(&mut self, attempt: u64, answer: Reply, now: Reading) {
-        let fault = answer.fault().cloned();
+        let (fault, error) = (answer.fault().cloned(), answer.error().cloned());
         self.claims.on_response(attempt, answer, now);
+        if self.count_failed_renewals()
+            && let (Some(connection), Some(error)) = (&self.connection, error)
+        {
+            self.monitor.record_error(&connection.address, &error, now);
+        }
         match fault {
             None => {
-                (self.faults_in_a_row, self.is_slowness_logged) = (0, false);
+                self.faults_in_a_row = 0;
                 self.redial.reset();
                 if std::mem::take(&mut self.is_leaving) {
                     self.dial = None;
@@ -493,6 +510,10 @@ impl Session {
             Ok((connection, welcome)) => self.on_connected(&address, connection, &welcome, now),
             Err(problem) => {
                 tracing::debug!(%address, %problem, "cannot connect to a node");
+                if self.connection.is_none() {
+                    self.monitor.count_failed_renewals(self.claims.count_due_renewals());
+                    self.monitor.record_error(&address, &problem, now);
+                }
                 if let Problem::Fault(fault) = &problem {
                     self.endpoints.learn_from(fault);
                 }
@@ -564,8 +585,10 @@ impl Session {
 
     fn stream_failed(&mut self, fault: &Fault, now: Reading) {
         self.leave(fault, now);
-        if self.connection.take().is_some() {
+        if let Some(connection) = self.connection.take() {
             self.claims.on_stream_lost(now);
+            self.count_failed_renewals();
+            self.monitor.record_error(&connection.address, fault, now);
         }
     }
 

@@ -55,6 +55,11 @@ impl Moment {
         self.after.saturating_sub(now.holder_elapsed_since(&self.from))
     }
 
+    /// The time from `earlier` to this moment. It is exact only if all clocks run at the same rate.
+    pub(crate) fn since(&self, earlier: &Reading) -> Duration {
+        self.from.holder_elapsed_since(earlier).saturating_add(self.after)
+    }
+
     /// Whether this moment has been reached.
     pub fn has_come(&self, now: &Reading) -> bool {
         self.remaining(now).is_zero()
@@ -212,6 +217,11 @@ impl Validity {
     /// The moment until which the claim is valid.
     pub const fn bound(&self) -> Moment {
         self.bound
+    }
+
+    /// When the request was sent whose response has proven this validity.
+    pub(crate) const fn confirmed_at(&self) -> Reading {
+        self.bound.from
     }
 
     /// When to send the next renewal.

@@ -5,24 +5,26 @@
 //! marks the lease as permanently lost. So no reader sees `Lost` and later `Held`, and no timer has
 //! to fire in time. A stop notice is final in the same way.
 //!
-//! One lock protects the view together with the last published state. It is held only for a short
-//! computation.
+//! One lock protects the view together with the last published state. The thread that first sees a
+//! stop notice or a loss logs it under that lock. So each is logged once, and before the application
+//! can react to it.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_clock::{Clock, Reading};
+use leasehold_clock::Reading;
 use leasehold_types::GrantProof;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::error::LostReason;
+use crate::error::{Loss, LostReason};
+use crate::lease::monitor::{LeaseLabel, Monitor};
 use crate::lease::validity::{LeaseState, Moment, Validity};
 
 /// The client's view of one lease, shared by guard, fenced stores and background task.
 #[derive(Debug)]
 pub(crate) struct SharedView {
-    clock: Arc<dyn Clock>,
+    monitor: Arc<Monitor>,
     view: Mutex<View>,
     changes: watch::Sender<LeaseState>,
 }
@@ -36,11 +38,26 @@ struct View {
     hold_ends: Option<Moment>,
     /// The state at the last read.
     state: LeaseState,
+    /// The reason for the stop notice, unless it is for the hand-over of a shard.
+    notice_reason: Option<Loss>,
+    /// The cause of the loss.
+    cause: Option<Arc<str>>,
+    /// Set while the lease counts in the statistics and the log: from the end of its acquire until
+    /// its loss is logged.
+    label: Option<LeaseLabel>,
 }
 
 impl View {
+    fn is_hold_over(&self, now: &Reading) -> bool {
+        self.hold_ends.is_some_and(|end| end.has_come(now))
+    }
+
+    fn loss(&self) -> Option<Loss> {
+        self.state.remaining().err().map(|reason| Loss { reason, cause: self.cause.clone() })
+    }
+
     fn state(&self, now: &Reading) -> LeaseState {
-        let is_hold_over = self.hold_ends.is_some_and(|end| end.has_come(now));
+        let is_hold_over = self.is_hold_over(now);
         let state = self.validity.state(now);
         match state.remaining() {
             _ if !self.state.may_act() => self.state,
@@ -56,10 +73,39 @@ impl View {
 }
 
 impl SharedView {
-    pub(crate) fn new(clock: Arc<dyn Clock>, validity: Validity, notice: Duration) -> Self {
-        let state = validity.state(&clock.read());
-        let view = Mutex::new(View { validity, notice, hold_ends: None, state });
-        Self { clock, view, changes: watch::Sender::new(state) }
+    pub(crate) fn new(monitor: Arc<Monitor>, validity: Validity, notice: Duration) -> Self {
+        let state = validity.state(&monitor.clock.read());
+        let (hold_ends, notice_reason, cause, label) = Default::default();
+        let view = View { validity, notice, hold_ends, state, notice_reason, cause, label };
+        Self { monitor, view: Mutex::new(view), changes: watch::Sender::new(state) }
+    }
+
+    /// Adds the lease to the statistics and the log, because the application receives it.
+    pub(crate) fn start_monitoring(&self, label: LeaseLabel) {
+        let mut view = self.view.lock();
+        self.monitor.record_grant(&label, view.validity.bound());
+        view.label = Some(label);
+        self.report(&mut view);
+    }
+
+    /// The loss, if the lease is lost or released at this moment.
+    pub(crate) fn loss(&self) -> Option<Loss> {
+        let mut view = self.view.lock();
+        self.refresh_state(&mut view);
+        view.loss()
+    }
+
+    /// See [`LeaseGuard::stop_reason`](crate::LeaseGuard::stop_reason).
+    pub(crate) fn stop_reason(&self) -> Option<Loss> {
+        let mut view = self.view.lock();
+        self.refresh_state(&mut view);
+        let loss = view.loss().filter(|loss| loss.reason != LostReason::Released);
+        loss.or_else(|| view.notice_reason.clone())
+    }
+
+    /// What has prevented renewals since the last confirmed one.
+    pub(crate) fn current_cause(&self) -> Option<Arc<str>> {
+        self.cause_of(&self.view.lock())
     }
 
     /// The state of the lease at this moment.
@@ -73,23 +119,43 @@ impl SharedView {
         let mut view = self.view.lock();
         // A late renewal must not undo a loss or a stop notice, even if nobody has read the state.
         if self.refresh_state(&mut view).may_act() {
+            let (old, new) = (view.validity.bound(), validity.bound());
+            view.label.iter().for_each(|it| self.monitor.move_deadline(it, old, Some(new)));
             view.validity = validity;
         }
         self.refresh_state(&mut view).may_act()
     }
 
-    /// Marks the lease as lost. If it was already lost, keeps and returns the first reason.
-    pub(crate) fn mark_lost(&self, reason: LostReason) -> Option<LostReason> {
+    /// Marks the lease as lost. If it was already lost, keeps and returns the first loss.
+    pub(crate) fn mark_lost(&self, reason: LostReason) -> Option<Loss> {
         let mut view = self.view.lock();
-        let earlier = self.refresh_state(&mut view).remaining().err();
-        self.announce(&mut view, LeaseState::Lost { reason: earlier.unwrap_or(reason) });
-        earlier
+        if !self.refresh_state(&mut view).may_act() {
+            return view.loss();
+        }
+        // A store's refusal gets no cause, because failed renewals do not explain it.
+        if reason != LostReason::Released && reason.store_refusal().is_none() {
+            view.cause = self.cause_of(&view);
+        }
+        self.announce(&mut view, LeaseState::Lost { reason });
+        None
     }
 
+    /// Handles a release that has found no lease. That is a loss if the lease is still within its
+    /// validity, because then another process has ended it.
+    pub(crate) fn on_release_missed(&self) {
+        let mut view = self.view.lock();
+        let is_valid = !view.validity.bound().has_come(&self.monitor.clock.read());
+        if let Some(label) = view.label.take_if(|_| is_valid) {
+            self.monitor.record_loss(&label, &LostReason::NotHolder.into());
+        }
+    }
+
+    /// Gives a stop notice for the hand-over of a shard.
     pub(crate) fn give_notice(&self) {
         let mut view = self.view.lock();
-        view.notice = Duration::MAX;
-        self.refresh_state(&mut view);
+        if let Ok(remaining) = self.refresh_state(&mut view).remaining() {
+            self.announce(&mut view, LeaseState::Stopping { remaining });
+        }
     }
 
     /// Sets the moment at which the holder gets a stop notice, even if renewals succeed.
@@ -116,19 +182,53 @@ impl SharedView {
     }
 
     fn refresh_state(&self, view: &mut View) -> LeaseState {
-        self.announce(view, view.state(&self.clock.read()));
-        view.state
+        let now = self.monitor.clock.read();
+        let state = view.state(&now);
+        match state {
+            _ if !state.differs_in_kind(&view.state) => {}
+            LeaseState::Stopping { .. } => {
+                let reason = match view.is_hold_over(&now) {
+                    true => LostReason::MaxHold,
+                    false => view.validity.expiry_reason(),
+                };
+                view.notice_reason = Some(Loss { reason, cause: self.cause_of(view) });
+            }
+            LeaseState::Lost { .. } => view.cause = self.cause_of(view),
+            LeaseState::Held { .. } | LeaseState::Uncertain { .. } => {}
+        }
+        self.announce(view, state);
+        state
+    }
+
+    fn cause_of(&self, view: &View) -> Option<Arc<str>> {
+        self.monitor.cause_since(&view.validity.confirmed_at())
     }
 
     fn announce(&self, view: &mut View, state: LeaseState) {
         if std::mem::replace(&mut view.state, state).differs_in_kind(&state) {
+            self.report(view);
             self.changes.send_replace(state);
+        }
+    }
+
+    /// Reports a new state to the monitor.
+    fn report(&self, view: &mut View) {
+        let Some(label) = &view.label else { return };
+        if let Some(loss) = view.loss() {
+            self.monitor.move_deadline(label, view.validity.bound(), None);
+            if let Some(label) = view.label.take_if(|_| loss.reason != LostReason::Released) {
+                self.monitor.record_loss(&label, &loss);
+            }
+        } else if view.state.should_stop() {
+            label.log_notice(view.notice_reason.as_ref());
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use leasehold_clock::Clock;
+
     use super::*;
 
     const TTL: Duration = Duration::from_secs(9);
@@ -153,7 +253,7 @@ mod tests {
     fn shared_view() -> (Arc<TestClock>, SharedView) {
         let clock = Arc::new(TestClock::default());
         let validity = Validity::proven(clock.read(), TTL, TTL);
-        (Arc::clone(&clock), SharedView::new(clock, validity, TTL / 10))
+        (Arc::clone(&clock), SharedView::new(Arc::new(Monitor::new(clock)), validity, TTL / 10))
     }
 
     #[test]

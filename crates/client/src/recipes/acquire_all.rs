@@ -10,7 +10,7 @@ use futures_util::future::{BoxFuture, join_all, select_all};
 use leasehold_types::{BadField, ResourceName};
 use tokio::time::Instant;
 
-use crate::error::{Error, LostReason};
+use crate::error::{Error, Loss};
 use crate::lease::acquire::AcquireBuilder;
 use crate::lease::client::Client;
 use crate::lease::guard::LeaseGuard;
@@ -49,8 +49,8 @@ impl LeaseSet {
     /// Checks that all leases are valid now.
     ///
     /// # Errors
-    /// The [`LostReason`] of the first lease that is lost.
-    pub fn check(&self) -> Result<(), LostReason> {
+    /// The [`Loss`] of the first lease that is lost.
+    pub fn check(&self) -> Result<(), Loss> {
         self.iter().try_for_each(|lease| lease.check().map(drop))
     }
 
@@ -65,7 +65,7 @@ impl LeaseSet {
     }
 
     /// Waits until one of the leases is lost. Cancel safe.
-    pub async fn lost(&self) -> LostReason {
+    pub async fn lost(&self) -> Loss {
         select_all(self.iter().map(|lease| Box::pin(lease.lost()))).await.0
     }
 

@@ -25,7 +25,7 @@ use leasehold_types::{
 };
 use tokio::sync::{mpsc, oneshot};
 
-use crate::error::{Error, LostReason, shutdown_error};
+use crate::error::{Error, Loss, LostReason, shutdown_error};
 use crate::grant::Grant;
 use crate::lease::guard::{LeaseGuard, LossReporter};
 use crate::lease::held::{HeldLease, QueuedWrite};
@@ -257,7 +257,7 @@ impl FencedStore {
 
 /// Turns a refusal of a token that is too old into [`Error::Lost`].
 fn as_loss(error: Error) -> Error {
-    LostReason::from_store(&error).map_or(error, Error::Lost)
+    LostReason::from_store(&error).map_or(error, |reason| Error::Lost(reason.into()))
 }
 
 /// The queue of the lease's writer for this store. Starts the writer if necessary.
@@ -337,7 +337,7 @@ impl Writer {
         answers.into_iter().map(explain).collect()
     }
 
-    fn lost(&self) -> Option<LostReason> {
-        self.losses.view.state().remaining().err()
+    fn lost(&self) -> Option<Loss> {
+        self.losses.view.loss()
     }
 }

@@ -9,7 +9,7 @@ use futures_util::stream::{self, StreamExt};
 
 use super::support::fake_lease::{CLUSTER_ID, FakeCluster};
 use super::support::fake_store::{FakeStore, WriteFault};
-use super::support::{ManualClock, client, ms, until, within};
+use super::support::{ManualClock, client, lost_reason, ms, until, within};
 use crate::{Error, LeaseGuard, LostReason, Mutation, StoreClient, StoreConfig};
 use leasehold_types::{FencingToken, StoreRefusal};
 
@@ -232,7 +232,11 @@ async fn each_call_whose_token_is_refused_loses_the_lease_and_reports_the_high_w
             "list" => within(fenced.list("")).await.err(),
             _ => within(fenced.once("today", work)).await.err(),
         };
-        assert_eq!((&error, guard.check()), (&Some(Error::Lost(reason)), Err(reason)), "{call}");
+        assert_eq!(
+            (&error, guard.check()),
+            (&Some(Error::Lost(reason.into())), Err(reason.into())),
+            "{call}"
+        );
         let error = error.expect("compared above");
         assert_eq!((error.reason(), &*error.metadata()["mark_token"]), ("STALE_TOKEN", "7"));
         assert_eq!(store.value(), "");
@@ -248,7 +252,7 @@ async fn a_stale_token_error_after_a_lost_response_reports_an_unknown_outcome() 
         other => panic!("the write was applied, but the client returned {other:?}"),
     }
     assert_eq!((store.sequences(), store.value()), (vec![1, 1], "a".into()));
-    assert!(matches!(guard.check(), Err(LostReason::StaleToken { .. })));
+    assert!(matches!(guard.check().map_err(|it| it.reason), Err(LostReason::StaleToken { .. })));
 }
 
 #[tokio::test]
@@ -256,7 +260,8 @@ async fn a_stale_token_error_is_a_refusal_if_no_earlier_attempt_could_have_appli
     let Fixture { store, client, guard, .. } = fixture().await;
     store.inject_faults([WriteFault::NotApplied, WriteFault::NotApplied]);
     store.raise_mark(7);
-    let stale = Error::Lost(LostReason::StaleToken { token: 1, mark_token: 7, mark_sequence: 0 });
+    let stale =
+        Error::Lost(LostReason::StaleToken { token: 1, mark_token: 7, mark_sequence: 0 }.into());
     assert_eq!(within(client.fenced(&guard).put("k", "a")).await, Err(stale));
     assert_eq!((store.sequences(), store.value()), (vec![1, 1, 1], String::new()));
 }
@@ -328,7 +333,8 @@ async fn writes_are_not_sent_after_the_lease_is_lost() {
     let Fixture { store, client, guard, clock, .. } = fixture().await;
     let fenced = client.fenced(&guard);
     clock.suspend(TTL);
-    let lost = Error::Lost(LostReason::ValidityExpired);
+    let lost = Error::Lost(guard.check().unwrap_err());
+    assert!(lost.to_string().contains("in time; this process was paused for"), "{lost}");
     assert_eq!((lost.reason(), lost.exit_code()), ("LEASE_LOST", 76));
     assert_eq!(within(fenced.put("k", "a")).await, Err(lost.clone()));
     assert_eq!(within(fenced.get("k")).await, Err(lost.clone()));
@@ -343,7 +349,7 @@ async fn once_does_not_start_its_work_if_the_lease_is_lost_during_the_read() {
     let once = || within(fenced.once::<(), Error>("today", async { panic!("the work started") }));
     // `join` polls in order, so the read starts before the suspend.
     let (result, ()) = join(once(), async { clock.suspend(TTL) }).await;
-    assert_eq!(result, Err(Error::Lost(LostReason::ValidityExpired)));
+    assert_eq!(lost_reason(result), LostReason::ValidityExpired);
 }
 
 #[tokio::test]
@@ -360,7 +366,7 @@ async fn dropping_the_guard_stops_writes_immediately() {
     let Fixture { store, client, guard, .. } = fixture().await;
     let fenced = client.fenced(&guard);
     drop(guard);
-    assert_eq!(within(fenced.put("k", "a")).await, Err(Error::Lost(LostReason::Released)));
+    assert_eq!(within(fenced.put("k", "a")).await, Err(Error::Lost(LostReason::Released.into())));
     assert!(store.log().is_empty());
 }
 
@@ -372,7 +378,7 @@ async fn a_write_that_was_not_applied_reports_the_lost_lease() {
     let writer = tokio::spawn(async move { within(fenced.put("k", "a")).await });
     until("an attempt", || (!store.log().is_empty()).then_some(())).await;
     clock.suspend(TTL);
-    assert_eq!(within(writer).await.unwrap(), Err(Error::Lost(LostReason::ValidityExpired)));
+    assert_eq!(lost_reason(within(writer).await.unwrap()), LostReason::ValidityExpired);
 }
 
 #[tokio::test]

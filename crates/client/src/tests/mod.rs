@@ -5,6 +5,7 @@ mod claims;
 mod environment;
 mod fenced;
 mod lifecycle;
+mod monitor;
 mod session;
 mod shards;
 pub(crate) mod support;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::support::fake_lease::{CLUSTER_ID, FakeCluster};
-use super::support::{ManualClock, advance_clock_until, client, ms, until, within};
+use super::support::{ManualClock, advance_clock_until, client, lost_reason, ms, until, within};
 use crate::lease::message::Command;
 use crate::{Client, Error, LeaseState, LostReason};
 use futures_util::FutureExt;
@@ -79,7 +79,7 @@ async fn release_sets_work_stopped_only_for_a_valid_or_unused_lease() {
                 "lost" => {
                     let lost = one().await;
                     clock.advance(TTL);
-                    assert_eq!(lost.release().await, Err(Error::Lost(LostReason::ValidityExpired)));
+                    assert_eq!(lost_reason(lost.release().await), LostReason::ValidityExpired);
                 }
                 "unused" => {
                     let taken = format!("{name}, taken");
@@ -129,13 +129,13 @@ async fn a_lease_set_applies_max_hold_and_stops_when_any_of_its_leases_ends() {
     let state = || (set.check(), set.should_stop(), set.notice().now_or_never().is_some());
     assert_eq!(state(), (Ok(()), false, false));
     within(set[1].end(true)).await.unwrap();
-    assert_eq!(state(), (Err(LostReason::Released), true, true));
+    assert_eq!(state(), (Err(LostReason::Released.into()), true, true));
     clock.advance(STEP);
     assert!(set[0].should_stop() && set[2].should_stop());
-    assert_eq!(set.lost().now_or_never(), Some(LostReason::Released));
+    assert_eq!(set.lost().now_or_never(), Some(LostReason::Released.into()));
     let request = set.get("c").unwrap().request_id();
     cluster.apply(&Command::Cancel { request, work_stopped: true });
-    assert_eq!(within(set.release()).await, Err(Error::Lost(LostReason::NotHolder)));
+    assert_eq!(within(set.release()).await, Err(Error::Lost(LostReason::NotHolder.into())));
     assert!(cluster.is_free("a"));
 }
 
@@ -560,7 +560,7 @@ async fn the_release_of_a_set_reports_a_loss_rather_than_a_fault() {
     cluster.inject_fault(1, |faults| faults.mute = true);
     let release = tokio::spawn(set.release());
     advance_clock_until("the timeout", &clock, TTL / 3, || some_if(release.is_finished())).await;
-    assert_eq!(release.await.unwrap(), Err(Error::Lost(LostReason::NotHolder)));
+    assert_eq!(release.await.unwrap(), Err(Error::Lost(LostReason::NotHolder.into())));
 }
 
 #[tokio::test(start_paused = true)]

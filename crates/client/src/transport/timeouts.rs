@@ -70,7 +70,7 @@ impl Timeouts {
         self.doubled = self.doubled.max(timeout.saturating_mul(2));
     }
 
-    /// Describes a slow node with the measured values, for errors and the log.
+    /// Describes a slow node with the measured values, for errors.
     pub fn describe(&self, address: &Address, waited: Duration) -> String {
         let last = self.measured.map(|it| format!(", and the last response took {:.1?}", it.last));
         format!("{address} has not responded for {waited:.1?}{}", last.unwrap_or_default())

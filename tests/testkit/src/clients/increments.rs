@@ -191,7 +191,7 @@ pub(super) fn answered<T, A>(
     convert: impl FnOnce(T) -> A,
 ) -> Outcome<Answer<A>> {
     let answer = answer.map_err(|error| match error {
-        Error::Lost(reason) => reason.store_refusal().map_or(error, Error::Store),
+        Error::Lost(ref loss) => loss.store_refusal().map_or(error, Error::Store),
         error => error,
     });
     Ok(match answer {

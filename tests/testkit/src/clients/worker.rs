@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use leasehold_client::{Client, Error, LeaseGuard, LostReason, StoreClient};
+use leasehold_client::{Client, Error, LeaseGuard, Loss, LostReason, StoreClient};
 
 use super::increments::{Incrementer, WriteMode};
 use super::journal::Journal;
@@ -372,7 +372,11 @@ impl Worker {
         let guard = Arc::into_inner(guard).ok_or("another part of the program keeps the guard")?;
         let answer = guard.release().await;
         call.answered_ns = Some(self.journal.now());
-        if let Ok(()) | Err(Error::Lost(LostReason::NotHolder | LostReason::Ended(_))) = answer {
+        if let Ok(())
+        | Err(Error::Lost(Loss {
+            reason: LostReason::NotHolder | LostReason::Ended(_), ..
+        })) = answer
+        {
             call.outcome = Answer::Ok(ReleaseResult { was_held: answer.is_ok(), revision: None });
         }
         Ok(self.journal.write(&Record::Release(call))?)

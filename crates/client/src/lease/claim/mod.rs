@@ -267,6 +267,11 @@ impl Claim {
         matches!(self.phase, Phase::Held { .. })
     }
 
+    /// Whether the application has the lease, and `attempt` is its latest renewal.
+    pub(crate) fn awaits_renewal(&self, attempt: u64) -> bool {
+        self.is_held() && self.in_flight == Some(attempt)
+    }
+
     /// Whether the cluster has the claim, and the application still waits for it.
     pub(crate) const fn is_waiting(&self) -> bool {
         matches!(self.phase, Phase::Accepted)

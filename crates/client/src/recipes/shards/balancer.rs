@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use super::{Shard, ShardsBuilder};
-use crate::error::{Error, LostReason};
+use crate::error::Error;
 use crate::lease::guard::LeaseGuard;
 
 /// Maximum number of queued claims per worker. A larger rebalance takes several rounds.
@@ -130,7 +130,9 @@ impl<'a> Balancer<'a> {
     /// may refuse the next token too.
     fn on_notice(&mut self, token: FencingToken) {
         let Some(lease) = self.active.remove(&token) else { return };
-        let Some(refusal) = lease.check().err().and_then(LostReason::store_refusal) else { return };
+        let Some(refusal) = lease.check().err().and_then(|loss| loss.store_refusal()) else {
+            return;
+        };
         let (runtime, backoff) = (self.runtime(), self.record_failure(&lease));
         tracing::warn!("{} is lost, and restarts in {backoff:?}: {refusal}", lease.fenced_as());
         self.active.insert(token, lease);
@@ -157,7 +159,7 @@ impl<'a> Balancer<'a> {
     fn back_off(&mut self, lease: Arc<LeaseGuard>) {
         let (runtime, backoff) = (self.runtime(), self.record_failure(&lease));
         tracing::warn!(
-            "the work on {} failed, or returned without a stop notice; restarting it in \
+            "the work on {} failed, or returned before it was asked to stop; restarting it in \
              {backoff:?}",
             lease.fenced_as()
         );

@@ -17,7 +17,7 @@ const LOCK_DELAY: u64 = 7;
 
 pub struct Job {
     options: Options,
-    client: Client,
+    pub client: Client,
     asked_at: u64,
     acquire_call: Call<Result<LeaseGuard, Error>>,
     /// The latest request id that the client has sent.
@@ -93,6 +93,10 @@ impl Job {
             lease.expect_loss(LostReason::Released);
             lease.is_closed = true;
         }
+    }
+
+    pub const fn is_waiting(&self) -> bool {
+        self.acquire_call.is_some()
     }
 
     pub fn on_acquire_sent(&mut self, sent: &Acquire, facts: &Facts<'_>) {

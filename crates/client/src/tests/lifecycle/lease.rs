@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use leasehold_types::{EndReason, LeaseKind, RequestId};
+use leasehold_types::{EndReason, FencingToken, LeaseKind, RequestId};
 use tokio::sync::watch;
 
 use super::events::{End, Habit, Options};
 use super::network::lease_time;
 use super::{Facts, REQUEST_TIMEOUT};
-use crate::tests::support::ms;
-use crate::{Error, LeaseGuard, LeaseState, LostReason, Moment};
+use crate::tests::support::{log, lost_reason, ms};
+use crate::{Error, LeaseGuard, LeaseState, Loss, LostReason, Moment};
 
 const REFUSED: LostReason = LostReason::BelowFloor { token: 1, floor: 9 };
 
@@ -31,12 +31,13 @@ pub fn poll<T>(call: &mut Call<T>, context: &mut Context<'_>) -> Option<T> {
 pub struct Lease {
     options: Options,
     request: RequestId,
+    token: FencingToken,
     received_at: u64,
     /// `None` after a drop or `leave`.
     guard: Option<Arc<LeaseGuard>>,
     changes: watch::Receiver<LeaseState>,
     notice_call: Call<()>,
-    lost_call: Call<LostReason>,
+    lost_call: Call<Loss>,
     release_call: Call<Result<(), Error>>,
     release_result: Option<Result<(), Error>>,
     /// When the guard must have given its stop notice.
@@ -69,6 +70,7 @@ impl Lease {
         Self {
             options,
             request: guard.request_id(),
+            token: guard.token(),
             received_at: facts.now,
             changes: guard.changes(),
             notice_call: waiter().map(|guard| async move { guard.notice().await }.boxed()),
@@ -161,7 +163,7 @@ impl Lease {
             }
             Some(reason) => {
                 facts.states.reach("release of a lost lease");
-                assert_eq!(call.now_or_never(), Some(Err(Error::Lost(reason))));
+                assert_eq!(call.now_or_never().map(lost_reason), Some(reason));
             }
         }
         self.check_state(guard.state());
@@ -203,7 +205,10 @@ impl Lease {
             }
         }
         if let (Some(guard), Habit::Checks) = (&self.guard, habit) {
-            assert_eq!(guard.check(), self.lost.map_or(Ok(guard.token()), Err));
+            assert_eq!(
+                guard.check().map_err(|it| it.reason),
+                self.lost.map_or(Ok(guard.token()), Err)
+            );
             assert_eq!(guard.should_stop(), self.must_stop());
             assert_eq!(guard.state().remaining().ok(), self.left(facts));
         }
@@ -247,7 +252,7 @@ impl Lease {
         if poll(&mut self.notice_call, context).is_some() {
             assert!(self.published().should_stop(), "`notice` returned too early");
         }
-        if let Some(reason) = poll(&mut self.lost_call, context) {
+        if let Some(Loss { reason, .. }) = poll(&mut self.lost_call, context) {
             assert_eq!(self.published(), LeaseState::Lost { reason });
         }
         if let Some(result) = poll(&mut self.release_call, context) {
@@ -261,6 +266,7 @@ impl Lease {
         if let Some(left) = self.left(facts) {
             self.check_validity(u64::try_from(left.as_millis()).unwrap(), facts);
         }
+        self.check_log(facts);
         if facts.timers_are_late {
             return;
         }
@@ -271,6 +277,38 @@ impl Lease {
             self.release_call.is_none() || !facts.is_overdue(self.release_deadline()),
             "`release` still waits"
         );
+    }
+
+    fn check_log(&self, facts: &Facts<'_>) {
+        let suffix = format!(" token={}", self.token);
+        let [notices, losses] = ["stop notice", "lease lost"].map(|words| {
+            Vec::from_iter(log::lines(words).into_iter().filter(|it| it.ends_with(&suffix)))
+        });
+        assert!(notices.len() <= usize::from(self.notice_at.is_some()), "{notices:?}");
+        match self.published() {
+            LeaseState::Stopping { .. } => assert_eq!((notices.len(), losses.len()), (1, 0)),
+            LeaseState::Held { .. } | LeaseState::Uncertain { .. } => assert_eq!(losses, [""; 0]),
+            LeaseState::Lost { reason: LostReason::Released } => {
+                let is_forced = facts.cluster.end_reason(self.request) == Some(EndReason::Forced);
+                facts.states.reach_if(!losses.is_empty(), "release logs a loss");
+                assert!(losses.len() <= usize::from(is_forced), "{losses:?}");
+            }
+            LeaseState::Lost { reason } => {
+                let [line] = &losses[..] else { panic!("{reason:?} is logged as {losses:?}") };
+                assert!(line.starts_with("ERROR") && line.contains(&reason.to_string()), "{line}");
+                if let Some(guard) = &self.guard {
+                    assert!(line.contains(&guard.check().unwrap_err().to_string()), "{line}");
+                }
+            }
+        }
+        for line in notices.iter().chain(&losses) {
+            let (blames_node, blames_pause) = (line.contains("node:1"), line.contains("paused"));
+            facts.states.reach_if(blames_node && !blames_pause, "the log blames a node");
+            facts.states.reach_if(blames_pause && !blames_node, "the log blames a pause");
+            assert!(!blames_pause || facts.had_pause, "{line}");
+            let is_expiry = line.contains(&LostReason::ValidityExpired.to_string());
+            assert!(!is_expiry || blames_node || blames_pause, "no cause: {line}");
+        }
     }
 
     fn check_state(&self, state: LeaseState) {
@@ -303,7 +341,7 @@ impl Lease {
         let is_retried = self.releases_sent > 1;
         if self.lost == Some(REFUSED) {
             facts.states.reach("release of a refused lease");
-            return assert_eq!(*result, Err(Error::Lost(REFUSED)));
+            return assert_eq!(*result, Err(Error::Lost(REFUSED.into())));
         }
         facts.states.reach(match (result, facts.cluster.end_reason(self.request)) {
             (Ok(()), Some(Released | Cancelled)) if !is_retried => "release",

@@ -9,6 +9,7 @@
 //! - After a store's refusal, a lease is lost and is not renewed, but is not freed early either.
 //! - A release skips the lock-delay and `hold_at_least` only if the application has asked for that.
 //! - The results of `acquire`, `release`, `flush` and `close` are timely and true.
+//! - Each stop notice and each loss is logged once, with its cause. The statistics are exact.
 //!
 //! To add an event, generate it in [`events`], and apply it in [`World::apply`]. The expectations
 //! are in [`job`] and [`lease`]. Times are milliseconds on the client's clock.
@@ -34,7 +35,7 @@ use self::machine::Machine;
 use self::network::{Network, Response};
 use super::support::fake_lease::FakeCluster;
 use super::support::model::Model;
-use super::support::ms;
+use super::support::{log, ms};
 use crate::lease::message::{Command, Reply};
 use crate::{Client, ClientConfig};
 
@@ -78,6 +79,10 @@ const REQUIRED_STATES: &[&str] = &[
     "leave",
     "close with a lease",
     "flush times out",
+    "the log blames a node",
+    "the log blames a pause",
+    "release logs a loss",
+    "failed renewal",
 ];
 
 #[test]
@@ -101,6 +106,7 @@ pub struct Facts<'a> {
     /// When the effects of the latest fault end.
     faulty_until: Option<u64>,
     had_network_fault: bool,
+    had_pause: bool,
     /// The total length of the pauses between a call and the next run of the background task. A
     /// time limit starts only when that task sees the call.
     paused: u64,
@@ -128,6 +134,7 @@ struct World<'a> {
     jobs: Vec<Job>,
     now: u64,
     faulty_until: Option<u64>,
+    had_pause: bool,
     paused: u64,
     /// The time of each grant.
     grant_times: Vec<u64>,
@@ -138,6 +145,7 @@ struct World<'a> {
 
 impl<'a> World<'a> {
     fn new(states: &'a States) -> (Self, Client) {
+        log::capture();
         let machine = Arc::new(Machine::new());
         let (node, config) = FakeCluster::in_memory(&machine.clock);
         let config = ClientConfig {
@@ -152,6 +160,7 @@ impl<'a> World<'a> {
             jobs: Vec::new(),
             now: 0,
             faulty_until: None,
+            had_pause: false,
             paused: 0,
             grant_times: Vec::new(),
             wake_up_left: 0,
@@ -198,6 +207,7 @@ impl<'a> World<'a> {
             }
             Event::Pause(span) | Event::Suspend(span) => {
                 let time = self.length(span);
+                self.had_pause = true;
                 self.paused += if self.machine.is_woken() { time } else { 0 };
                 self.disturb(time);
                 self.pass(time, matches!(event, Event::Suspend(_)));
@@ -263,6 +273,7 @@ impl<'a> World<'a> {
         self.network.serve(self.now, self.states);
         let (jobs, facts) = self.split();
         jobs.iter_mut().filter_map(|job| job.lease.as_mut()).for_each(|it| it.on_time(&facts));
+        check_stats(jobs, &facts);
     }
 
     /// Runs the background task and the jobs until they are idle, and checks the invariants.
@@ -283,6 +294,7 @@ impl<'a> World<'a> {
         responses.iter().for_each(|response| on_response(response, jobs, &facts));
         commands.iter().for_each(|command| on_sent(command, jobs, &facts));
         jobs.iter().for_each(|job| job.check(&facts));
+        check_stats(jobs, &facts);
         self.network.serve(self.now, self.states);
     }
 
@@ -308,6 +320,7 @@ impl<'a> World<'a> {
             cluster: &self.network.cluster,
             faulty_until: self.faulty_until,
             had_network_fault: self.network.fault.is_some(),
+            had_pause: self.had_pause,
             paused: self.paused,
             granted_at: self.grant_times.last().copied().unwrap_or(0),
             timers_are_late: self.wake_up_left > 0,
@@ -315,6 +328,21 @@ impl<'a> World<'a> {
         };
         (&mut self.jobs, facts)
     }
+}
+
+fn check_stats(jobs: &[Job], facts: &Facts<'_>) {
+    let Some(stats) = jobs.first().map(|job| job.client.stats()) else { return };
+    let leases = || jobs.iter().filter_map(|job| job.lease.as_ref());
+    let held = || leases().filter_map(|lease| lease.left(facts));
+    let waiting = jobs.iter().filter(|job| job.is_waiting()).count();
+    assert_eq!(
+        [stats.held, stats.waiting, stats.grants, stats.losses].map(|count| count as usize),
+        [held().count(), waiting, leases().count(), log::lines("lease lost").len()],
+        "held, waiting, grants and losses"
+    );
+    assert_eq!(stats.min_remaining, held().min());
+    facts.states.reach_if(stats.failed_renewals > 0, "failed renewal");
+    assert!(stats.failed_renewals == 0 || facts.faulty_until.is_some(), "{stats:?}");
 }
 
 fn on_sent(command: &Command, jobs: &mut [Job], facts: &Facts<'_>) {

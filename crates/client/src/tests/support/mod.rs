@@ -4,6 +4,7 @@
 
 pub mod fake_lease;
 pub mod fake_store;
+pub mod log;
 pub mod model;
 pub mod plain;
 pub mod wire;
@@ -11,7 +12,7 @@ pub mod wire;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::{Client, ClientConfig};
+use crate::{Client, ClientConfig, Error, LostReason};
 pub use plain::{ManualClock, ms};
 
 /// Waits until `look` returns a value. Panics after 30 s.
@@ -44,6 +45,15 @@ pub async fn advance_clock_until<T>(
         look()
     })
     .await
+}
+
+/// The reason in an [`Error::Lost`]. Panics on any other result.
+#[track_caller]
+pub fn lost_reason<T: std::fmt::Debug>(result: Result<T, Error>) -> LostReason {
+    match result {
+        Err(Error::Lost(loss)) => loss.reason,
+        other => panic!("not a loss: {other:?}"),
+    }
 }
 
 /// A client with these endpoints and this clock.

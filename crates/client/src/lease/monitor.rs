@@ -1,0 +1,184 @@
+//! The statistics of a client, and its log of stop notices and losses.
+//!
+//! The monitor also keeps the evidence that explains a loss: the last renewal error, and the pauses
+//! of this process. All leases share that evidence, because they share one stream and one task.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::sync::Arc;
+use std::time::Duration;
+
+use leasehold_clock::{Clock, Reading};
+use leasehold_types::{Address, FencingToken, ResourceName};
+use parking_lot::Mutex;
+
+use crate::error::Loss;
+use crate::lease::claims::ClaimKey;
+use crate::lease::validity::Moment;
+
+/// The process counts as paused if the background task has not run for this long. While there are
+/// leases, the task runs at least once per [`CLOCK_POLL_INTERVAL`](super::held::CLOCK_POLL_INTERVAL).
+const PAUSE_MIN: Duration = Duration::from_millis(500);
+
+/// A snapshot of the statistics of a client. See [`Client::stats`](crate::Client::stats).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Stats {
+    /// The number of leases that are valid now.
+    pub held: u64,
+    /// The number of acquires in progress.
+    pub waiting: u64,
+    /// The number of leases that acquires have returned so far.
+    pub grants: u64,
+    /// The number of those leases that were lost. Releasing, abandoning and closing are no losses.
+    pub losses: u64,
+    /// The number of renewals that got an error or no response in time, per lease and attempt. A
+    /// failed connection attempt counts for each lease whose renewal is due.
+    pub failed_renewals: u64,
+    /// The total duration of the acquires that have ended, with any result.
+    pub wait_time: Duration,
+    /// The smallest remaining validity of the held leases. `None` if there is none.
+    pub min_remaining: Option<Duration>,
+}
+
+/// Identifies a lease in the statistics and in the log.
+#[derive(Debug)]
+pub(crate) struct LeaseLabel {
+    pub(crate) key: ClaimKey,
+    pub(crate) resource: ResourceName,
+    pub(crate) token: FencingToken,
+}
+
+impl LeaseLabel {
+    /// Logs the stop notice. Only the hand-over of a shard has no `reason`.
+    pub(crate) fn log_notice(&self, reason: Option<&Loss>) {
+        let Self { resource, token, .. } = self;
+        match reason {
+            Some(reason) => tracing::warn!(%resource, %token, "stop notice: {reason}"),
+            None => tracing::info!(%resource, %token, "stop notice: the shard is handed over"),
+        }
+    }
+}
+
+/// Collects the statistics of one client. Its lock is held only for short computations, and no
+/// other lock is taken under it.
+#[derive(Debug)]
+pub(crate) struct Monitor {
+    pub(crate) clock: Arc<dyn Clock>,
+    started: Reading,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// `held` and `min_remaining` are not set here, because they depend on the clock.
+    counters: Stats,
+    /// The deadline of each lease, earliest first. So a snapshot need not visit every lease.
+    deadlines: BTreeMap<(Duration, ClaimKey), Moment>,
+    last_error: Option<(Reading, String)>,
+    /// When the background task last ran.
+    awake_at: Reading,
+    /// The end and the length of each pause that is longer than all later ones, oldest first.
+    pauses: Vec<(Reading, Duration)>,
+}
+
+impl Monitor {
+    pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
+        let started = clock.read();
+        Self { clock, started, state: Mutex::new(State { awake_at: started, ..State::default() }) }
+    }
+
+    pub(crate) fn stats(&self) -> Stats {
+        let state = self.state.lock();
+        let now = self.clock.read();
+        // An expired lease stays in the index until its guard or the background task notices.
+        let expired = state.deadlines.values().take_while(|it| it.has_come(&now)).count();
+        Stats {
+            held: (state.deadlines.len() - expired) as u64,
+            min_remaining: state.deadlines.values().nth(expired).map(|it| it.remaining(&now)),
+            ..state.counters
+        }
+    }
+
+    /// Counts an acquire as waiting until the result is dropped.
+    pub(crate) fn begin_wait(&self) -> WaitTimer<'_> {
+        self.state.lock().counters.waiting += 1;
+        WaitTimer { monitor: self, began: self.clock.read() }
+    }
+
+    pub(crate) fn record_grant(&self, lease: &LeaseLabel, deadline: Moment) {
+        let mut state = self.state.lock();
+        state.counters.grants += 1;
+        state.deadlines.insert(self.index_key(lease, deadline), deadline);
+    }
+
+    /// Replaces the deadline of a lease. With `None`, the lease is no longer held.
+    pub(crate) fn move_deadline(&self, lease: &LeaseLabel, old: Moment, new: Option<Moment>) {
+        let mut state = self.state.lock();
+        state.deadlines.remove(&self.index_key(lease, old));
+        state.deadlines.extend(new.map(|new| (self.index_key(lease, new), new)));
+    }
+
+    /// Counts and logs a loss.
+    pub(crate) fn record_loss(&self, LeaseLabel { resource, token, .. }: &LeaseLabel, loss: &Loss) {
+        self.state.lock().counters.losses += 1;
+        tracing::error!(%resource, %token, "lease lost: {loss}");
+    }
+
+    pub(crate) fn count_failed_renewals(&self, count: u64) {
+        self.state.lock().counters.failed_renewals += count;
+    }
+
+    /// Records an error that prevents renewals.
+    pub(crate) fn record_error(&self, address: &Address, error: &dyn Display, now: Reading) {
+        // A proxy can send an error text of several lines.
+        let (address, text) = (address.to_string(), error.to_string().replace(['\r', '\n'], " "));
+        let text = if text.contains(&address) { text } else { format!("{address}: {text}") };
+        self.state.lock().last_error = Some((now, text));
+    }
+
+    /// Records that the background task runs.
+    pub(crate) fn record_awake(&self, now: Reading) {
+        let mut state = self.state.lock();
+        let length = now.holder_elapsed_since(&std::mem::replace(&mut state.awake_at, now));
+        if length >= PAUSE_MIN {
+            state.pauses.retain(|(_, earlier)| *earlier > length);
+            state.pauses.push((now, length));
+        }
+    }
+
+    /// Describes what has prevented renewals since the request that was sent at `confirmed`.
+    pub(crate) fn cause_since(&self, confirmed: &Reading) -> Option<Arc<str>> {
+        let state = self.state.lock();
+        let is_later = |at: &Reading| !at.holder_elapsed_since(confirmed).is_zero();
+        let recorded = state.pauses.iter().find(|(end, _)| is_later(end)).map(|(_, it)| *it);
+        // After a pause, the application can run before the background task does.
+        let unrecorded = self.clock.read().holder_elapsed_since(&state.awake_at);
+        let pause = Some(unrecorded).max(recorded).filter(|length| *length >= PAUSE_MIN);
+        let error = state.last_error.as_ref().filter(|(at, _)| is_later(at));
+        let parts = [
+            pause.map(|length| format!("this process was paused for {length:.1?}")),
+            error.map(|(_, text)| format!("last renewal error: {text}")),
+        ];
+        parts.into_iter().flatten().reduce(|all, part| format!("{all}; {part}")).map(Arc::from)
+    }
+
+    fn index_key(&self, lease: &LeaseLabel, deadline: Moment) -> (Duration, ClaimKey) {
+        (deadline.since(&self.started), lease.key)
+    }
+}
+
+/// Measures one acquire. See [`Monitor::begin_wait`].
+pub(crate) struct WaitTimer<'a> {
+    monitor: &'a Monitor,
+    began: Reading,
+}
+
+impl Drop for WaitTimer<'_> {
+    fn drop(&mut self) {
+        let waited = self.monitor.clock.read().holder_elapsed_since(&self.began);
+        let counters = &mut self.monitor.state.lock().counters;
+        counters.waiting -= 1;
+        counters.wait_time = counters.wait_time.saturating_add(waited);
+    }
+}

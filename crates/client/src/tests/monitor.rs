@@ -1,0 +1,93 @@
+//! Tests the statistics and the causes of losses. The model-based test checks their invariants.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::support::fake_lease::FakeCluster;
+use super::support::{ManualClock, advance_clock_until, log, ms, until, within};
+use crate::{Client, LostReason};
+
+const TTL: Duration = Duration::from_secs(9);
+
+fn in_memory() -> (FakeCluster, Client, Arc<ManualClock>) {
+    log::capture();
+    let clock = Arc::default();
+    let (cluster, config) = FakeCluster::in_memory(&clock);
+    cluster.serve_sessions();
+    (cluster, Client::new(config).unwrap(), clock)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lease_that_is_never_polled_logs_its_notice_and_its_loss_with_the_last_error() {
+    for (fault, cause) in [
+        ("mute", "last renewal error: no response from node:1"),
+        ("no majority", "no majority"),
+        ("down", "down"),
+    ] {
+        let (cluster, client, clock) = in_memory();
+        let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
+        match fault {
+            "mute" => cluster.inject_fault(1, |faults| faults.mute = true),
+            "no majority" => cluster.inject_fault(1, |faults| faults.cut_off = true),
+            _ => {
+                cluster.inject_fault(1, |faults| faults.down = true);
+                cluster.break_streams(1);
+            }
+        }
+        advance_clock_until("the loss", &clock, ms(2), || log::lines("lease lost").pop()).await;
+        let loss = guard.check().unwrap_err().to_string();
+        let lines = log::lines("resource=r token=1");
+        let [notice, lost] = &lines[..] else { panic!("{lines:?}") };
+        assert!(notice.starts_with("WARN") && notice.contains("stop notice"), "{notice}");
+        for text in [notice, lost, &loss] {
+            assert!(text.contains(cause) && text.contains("node:1"), "{text}");
+            assert!(!text.contains("paused"), "{text}");
+        }
+        let stats = client.stats();
+        assert_eq!((stats.held, stats.losses, stats.min_remaining), (0, 1, None));
+        assert!(stats.failed_renewals > 1, "{fault}: {stats:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_cause_of_a_loss_omits_what_happened_before_the_last_confirmed_renewal() {
+    let (cluster, client, clock) = in_memory();
+    let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
+    let first = guard.bound();
+    cluster.inject_fault(1, |faults| faults.cut_off = true);
+    clock.suspend(TTL / 2);
+    until("a failed renewal", || (client.stats().failed_renewals > 0).then_some(())).await;
+    cluster.inject_fault(1, |faults| faults.cut_off = false);
+    advance_clock_until("a renewal", &clock, ms(2), || (guard.bound() != first).then_some(()))
+        .await;
+    assert_eq!(crate::internal::renewal_failure_cause(&guard), None);
+    clock.suspend(TTL * 2);
+    let loss = guard.stop_reason().unwrap();
+    assert_eq!(loss.reason, LostReason::ValidityExpired);
+    assert!(loss.cause.unwrap().starts_with("this process was paused for 18."));
+    assert_eq!((log::lines("stop notice").len(), log::lines("lease lost").len()), (0, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_hand_over_of_a_shard_is_no_warning_and_no_stop_reason() {
+    let (_cluster, client, _) = in_memory();
+    let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
+    guard.give_notice();
+    assert_eq!((guard.should_stop(), guard.stop_reason()), (true, None));
+    assert!(matches!(&log::lines("stop notice")[..], [line] if line.starts_with("INFO")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_wait_time_includes_a_cancelled_acquire_and_survives_close() {
+    let (_cluster, client, clock) = in_memory();
+    let _guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
+    let waiter = tokio::spawn(client.acquire("r").wait(TTL).into_future());
+    until("the wait", || (client.stats().waiting == 1).then_some(())).await;
+    clock.advance(ms(300));
+    assert_eq!(client.stats().wait_time, Duration::ZERO);
+    waiter.abort();
+    waiter.await.unwrap_err();
+    within(client.close()).await.unwrap();
+    let expected = crate::Stats { grants: 1, wait_time: ms(300), ..Default::default() };
+    assert_eq!(client.stats(), expected);
+}
