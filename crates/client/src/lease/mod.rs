@@ -9,6 +9,7 @@ pub(crate) mod claim;
 pub(crate) mod claims;
 pub(crate) mod client;
 pub(crate) mod connection;
+pub(crate) mod connection_manager;
 pub(crate) mod guard;
 pub(crate) mod held;
 pub(crate) mod message;

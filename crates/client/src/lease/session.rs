@@ -2,6 +2,7 @@
 //!
 //! [`Session::next_event`] does all the waiting, and each of its branches is cancel safe.
 //! [`Session::on_event`] handles events without blocking. The logic of claims is in [`Claims`].
+//! The [`ConnectionManager`] chooses the node.
 //!
 //! Each step first reports leases that are no longer valid to the application, and only then sends
 //! messages. Otherwise a Release could let another client get the resource while the application
@@ -16,13 +17,11 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, select_all};
-use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt, StreamExt};
+use futures_util::FutureExt;
+use futures_util::future::select_all;
 use leasehold_api::Problem;
 use leasehold_clock::Reading;
-use leasehold_net::no_response_message;
-use leasehold_types::{Acquire, Address, Fault};
+use leasehold_types::{Acquire, Fault};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::config::CheckedConfig;
@@ -30,16 +29,13 @@ use crate::error::{Error, outcome_unknown};
 use crate::lease::claim::{ClaimEvent, Settings};
 use crate::lease::claims::{ClaimKey, Claims};
 use crate::lease::connection::Connection;
+use crate::lease::connection_manager::{ConnectionManager, DialResult};
 use crate::lease::held::{CLOCK_POLL_INTERVAL, HeldLease};
 use crate::lease::message::{Command, Reply};
 use crate::lease::monitor::Monitor;
 use crate::lease::owners::{Owners, ReleaseReply};
 use crate::lease::validity::Moment;
 use crate::lease::wire::{NodeMessage, Welcome};
-use crate::random::number_below;
-use crate::transport::backoff::{Backoff, MAX_DELAY};
-use crate::transport::channels::{CONNECT_TIMEOUTS_MAX, is_resolved, known_addresses};
-use crate::transport::endpoints::Endpoints;
 use crate::transport::identity::Identity;
 
 /// Capacity of the queue of new acquires.
@@ -52,11 +48,6 @@ const EVENT_BATCH_MAX: usize = 256;
 const REQUEST_MEMORY_DEFAULT: Duration = Duration::from_secs(60);
 /// How long the task sleeps when it has no claims.
 const IDLE: Duration = Duration::from_secs(3_600);
-/// The client switches nodes after this many consecutive faults.
-const FAULTS_IN_A_ROW_MAX: u32 = 3;
-/// Caps a holder's reconnect backoff at `ttl / DIALS_PER_TTL`. A holder needs many attempts,
-/// because a node at its connection limit can evict a new connection before its first renewal.
-const DIALS_PER_TTL: u32 = 50;
 /// Maximum number of old streams. The oldest are kept, because a slow cluster responds on them
 /// first.
 const OLD_STREAMS_MAX: usize = 4;
@@ -121,11 +112,6 @@ impl SessionHandle {
     }
 }
 
-type DialResult = (Address, Result<(Connection, Welcome), Problem>);
-type LateDial = BoxFuture<'static, DialResult>;
-/// A connection attempt. On timeout, it also yields the unfinished dial, which may still succeed.
-type Dial = BoxFuture<'static, (DialResult, Option<LateDial>)>;
-
 /// A stream that the session has replaced, with the numbers of its attempts.
 type OldStream = (Connection, Range<u64>);
 
@@ -140,25 +126,9 @@ struct Session {
     is_closed: bool,
     /// Pending `flush` calls.
     flushes: Vec<oneshot::Sender<()>>,
-    started: Reading,
-    endpoints: Endpoints,
-    connection: Option<Connection>,
-    /// Whether the session looks for another node, because the current one is slow or keeps
-    /// failing.
-    is_leaving: bool,
+    connections: ConnectionManager,
     /// Earlier streams with unanswered attempts, oldest first.
     old_streams: Vec<OldStream>,
-    /// A connection attempt in progress: for a first stream, or for a stream that replaces the
-    /// current one.
-    dial: Option<Dial>,
-    /// Dials that continue past their timeout, because the node or DNS may just be slow.
-    late_dials: FuturesUnordered<LateDial>,
-    redial: Backoff,
-    /// Pause before the next connection attempt, if there is no stream.
-    redial_pause: Duration,
-    /// The leader's address, if the connected node is not the leader.
-    leader_elsewhere: Option<Address>,
-    faults_in_a_row: u32,
 }
 
 enum Event {
@@ -185,8 +155,6 @@ impl Session {
             request_timeout: config.request_timeout,
             request_memory: REQUEST_MEMORY_DEFAULT,
         };
-        let count = u64::try_from(config.endpoints.len()).unwrap_or(u64::MAX);
-        let first = usize::try_from(number_below(&*config.random, count)).unwrap_or(0);
         Self {
             claims: Claims::new(settings, Arc::clone(&config.random), started),
             owners: Owners::new(
@@ -194,21 +162,12 @@ impl Session {
                 Arc::clone(&config.runtime),
                 identity.leases(),
             ),
-            endpoints: Endpoints::new(config.endpoints.clone(), first),
+            connections: ConnectionManager::new(config.clone(), Arc::clone(&identity), started),
             requests: Some(requests),
             endings: Some(endings),
             is_closed: false,
             flushes: Vec::new(),
-            started,
-            connection: None,
-            is_leaving: false,
             old_streams: Vec::new(),
-            dial: None,
-            late_dials: FuturesUnordered::new(),
-            redial: Backoff::up_to(MAX_DELAY),
-            redial_pause: Duration::ZERO,
-            leader_elsewhere: None,
-            faults_in_a_row: 0,
             identity,
             monitor,
             config,
@@ -242,15 +201,11 @@ impl Session {
     /// Waits for the next event, or until `wake` completes.
     async fn next_event(&mut self, wake: impl Future<Output = ()>) -> Event {
         let idle = self.claims.is_empty();
-        let Self { requests, endings, connection, old_streams, dial, late_dials, .. } = self;
+        let Self { requests, endings, connections, old_streams, .. } = self;
+        let (dialled, connection) = connections.split();
         tokio::select! {
             biased;
-            (dialled, unfinished) = or_pending(dial.as_mut()) => {
-                *dial = None;
-                late_dials.extend(unfinished);
-                Event::DialResult(Box::new(dialled))
-            }
-            Some(dialled) = late_dials.next() => Event::DialResult(Box::new(dialled)),
+            dialled = dialled => Event::DialResult(Box::new(dialled)),
             ending = or_pending(endings.as_mut().map(|it| it.recv())) => Event::Ending(ending),
             late = listen_to_old(old_streams), if !old_streams.is_empty() => late,
             event = listen(connection, idle) => event,
@@ -264,7 +219,7 @@ impl Session {
     /// How long the task may sleep. While there are claims, at most [`CLOCK_POLL_INTERVAL`],
     /// because timers do not count the time during which the machine is suspended.
     fn wake_in(&self) -> Duration {
-        let can_send = self.connection.as_ref().is_some_and(|connection| connection.room() > 0);
+        let can_send = self.connections.current().is_some_and(|connection| connection.room() > 0);
         match self.claims.wake_in(can_send) {
             Some(next) => next.min(CLOCK_POLL_INTERVAL),
             None if self.claims.is_empty() => IDLE,
@@ -303,8 +258,7 @@ impl Session {
             }
             Event::NodeMessage(Ok(NodeMessage::Welcome(welcome))) => {
                 self.claims.record_activity(now);
-                self.faults_in_a_row = 0;
-                self.on_welcome(&welcome, now);
+                self.connections.on_welcome(&welcome, now);
             }
             Event::NodeMessage(Err(fault)) => self.stream_failed(&fault, now),
             Event::LateMessage(_, Ok(NodeMessage::Answered(attempt, answer))) => {
@@ -317,7 +271,7 @@ impl Session {
                 self.claims.on_old_stream_closed(now);
             }
             Event::DialResult(dialled) => self.on_dial_result(*dialled, now),
-            Event::Woken => self.follow_leader(now),
+            Event::Woken => self.connections.follow_leader(now),
         }
     }
 
@@ -327,12 +281,16 @@ impl Session {
         self.monitor.record_awake(now);
         self.claims.tick(now);
         if self.count_failed_renewals()
-            && let Some(Connection { address, .. }) = &self.connection
+            && let Some(Connection { address, .. }) = self.connections.current()
         {
             self.monitor.record_error(address, &format_args!("no response from {address}"), now);
         }
         if self.claims.is_stream_suspect() {
-            self.leave(&outcome_unknown("the node does not respond"), now);
+            self.connections.leave(
+                &outcome_unknown("the node does not respond"),
+                &self.claims,
+                now,
+            );
         }
         self.close_streams_to_old_cluster(now);
         self.report(now);
@@ -345,19 +303,10 @@ impl Session {
         if self.old_streams.extract_if(.., is_done).count() > 0 {
             self.claims.on_old_stream_closed(now);
         }
-        let needs_stream = self.connection.is_none() || self.is_leaving;
-        if needs_stream && self.dial.is_none() && !self.claims.is_empty() {
-            let addresses = known_addresses(&*self.config.connector, &self.config.endpoints);
-            self.endpoints.set_configured(addresses);
-            let address = self.endpoints.pick(self.at(&now));
-            // The first session needs the cluster id of every endpoint, so query them while
-            // dialling.
-            if self.redial_pause.is_zero() && self.config.endpoints.len() > 1 {
-                self.survey_in_background();
-            }
-            self.dial_after(self.redial_pause, address);
+        if !self.claims.is_empty() {
+            self.connections.dial_if_needed(now);
         }
-        if let Some(connection) = &self.connection {
+        if let Some(connection) = self.connections.current() {
             // The clock is read before anything is sent, because the validity of leases counts from
             // this reading.
             let before = self.config.clock.read();
@@ -378,7 +327,7 @@ impl Session {
             }
             // Query the endpoints again to detect when the cluster id conflict is resolved.
             if is_stopped {
-                self.survey_in_background();
+                self.connections.survey_in_background();
             }
         }
     }
@@ -390,11 +339,6 @@ impl Session {
             self.monitor.count_failed_renewals(count);
         }
         count > 0
-    }
-
-    fn survey_in_background(&self) {
-        let identity = Arc::clone(&self.identity);
-        self.config.runtime.spawn(async move { identity.survey().await }.boxed());
     }
 
     /// Closes all streams if the client has switched to a new cluster during a read or a dial.
@@ -426,7 +370,7 @@ impl Session {
         | ClaimEvent::Over(Err(Fault::OutcomeUnknown { why })) = event
         {
             let old = self.old_streams.iter().map(|(old, numbers)| (old, numbers.clone()));
-            let mut streams = old.chain(self.connection.iter().map(|it| (it, 0..u64::MAX)));
+            let mut streams = old.chain(self.connections.current().map(|it| (it, 0..u64::MAX)));
             let found =
                 streams.find_map(|(it, its)| self.claims.describe_slowness(&it.address, its));
             why.extend(found.map(|slowness| format!(": {slowness}")));
@@ -459,64 +403,32 @@ impl Session {
         let (fault, error) = (answer.fault().cloned(), answer.error().cloned());
         self.claims.on_response(attempt, answer, now);
         if self.count_failed_renewals()
-            && let (Some(connection), Some(error)) = (&self.connection, error)
+            && let (Some(connection), Some(error)) = (self.connections.current(), error)
         {
             self.monitor.record_error(&connection.address, &error, now);
         }
         match fault {
-            None => {
-                self.faults_in_a_row = 0;
-                self.redial.reset();
-                if std::mem::take(&mut self.is_leaving) {
-                    self.dial = None;
-                    self.late_dials.clear();
-                    self.follow_leader(now);
-                }
-            }
-            Some(fault) => self.on_fault(&fault, now),
-        }
-    }
-
-    /// Switches to the leader if it is known, and away from a node that keeps failing.
-    fn on_fault(&mut self, fault: &Fault, now: Reading) {
-        match fault {
-            // The node is only busy, so the client stays with it. Each claim retries after a
-            // backoff.
-            Fault::QueueFull { .. } | Fault::TooManyRequests { .. } => return,
-            // Every node returns this fault, so switching would not help.
-            Fault::OldMember => return,
-            Fault::ShuttingDown
-            | Fault::NodeRemoved { .. }
-            | Fault::Storage { .. }
-            | Fault::OtherCluster { .. } => {
-                return self.stream_failed(fault, now);
-            }
-            Fault::NoLeader { leader_address: Some(leader) } => {
-                self.leader_elsewhere = Some(leader.clone());
-                self.follow_leader(now);
-            }
-            // Keep the known leader on `NoLeader` without an address, because that fault can be
-            // older than the node's last message about the leader.
-            _ => {}
-        }
-        self.faults_in_a_row += 1;
-        if self.faults_in_a_row >= FAULTS_IN_A_ROW_MAX && self.dial.is_none() {
-            self.leave(fault, now);
+            None => self.connections.on_definite_response(now),
+            Some(
+                fault @ (Fault::ShuttingDown
+                | Fault::NodeRemoved { .. }
+                | Fault::Storage { .. }
+                | Fault::OtherCluster { .. }),
+            ) => self.stream_failed(&fault, now),
+            Some(fault) => self.connections.on_fault(&fault, &self.claims, now),
         }
     }
 
     fn on_dial_result(&mut self, (address, outcome): DialResult, now: Reading) {
         match outcome {
-            Ok((connection, welcome)) => self.on_connected(&address, connection, &welcome, now),
+            Ok((connection, welcome)) => self.on_connected(connection, &welcome, now),
             Err(problem) => {
                 tracing::debug!(%address, %problem, "cannot connect to a node");
-                if self.connection.is_none() {
+                if self.connections.current().is_none() {
                     self.monitor.count_failed_renewals(self.claims.count_due_renewals());
                     self.monitor.record_error(&address, &problem, now);
                 }
-                if let Problem::Fault(fault) = &problem {
-                    self.endpoints.learn_from(fault);
-                }
+                self.connections.on_dial_failed(&address, &problem, &self.claims, now);
                 match problem {
                     Problem::Fault(fault @ Fault::OtherCluster { .. }) => {
                         // The endpoints never agreed on a cluster. This is a configuration error,
@@ -527,128 +439,35 @@ impl Session {
                     }
                     problem => self.claims.on_connect_failed(problem, now),
                 }
-                self.endpoints.failed(&address, self.at(&now));
-                self.schedule_redial();
             }
         }
     }
 
-    fn on_connected(
-        &mut self,
-        address: &Address,
-        connection: Connection,
-        welcome: &Welcome,
-        now: Reading,
-    ) {
+    fn on_connected(&mut self, connection: Connection, welcome: &Welcome, now: Reading) {
         // Leases granted on the previous stream must get that stream's cluster id.
         self.report(now);
         self.close_streams_to_old_cluster(now);
         self.owners.cluster_id = Some(welcome.cluster_id.clone());
-        if let Some(old) = self.connection.replace(connection) {
+        if let Some(old) = self.connections.on_connected(connection, welcome, now) {
             if self.old_streams.len() == OLD_STREAMS_MAX {
                 self.claims.forget(self.old_streams.remove(OLD_STREAMS_MAX - 1).1);
             }
             self.old_streams.push((old, self.claims.on_stream_switched(now)));
         }
-        (self.is_leaving, self.dial) = (false, None);
-        // A node without a leader may be partitioned, so keep the pending dials in that case.
-        if welcome.leader_id.is_some() {
-            self.late_dials.clear();
-        }
-        let leads = welcome.leader_id == Some(welcome.node_id);
-        tracing::debug!(%address, node_id = %welcome.node_id, leads, "connected to a node");
-        self.endpoints.on_connected(address, leads);
-        self.faults_in_a_row = 0;
         self.claims.on_stream_opened(welcome.request_memory, now);
-        self.on_welcome(welcome, now);
-    }
-
-    fn on_welcome(&mut self, welcome: &Welcome, now: Reading) {
-        let elsewhere = welcome.leader_id.is_some_and(|leader| leader != welcome.node_id);
-        self.leader_elsewhere = welcome.leader_address.clone().filter(|_| elsewhere);
-        // Resolve the members' names now, so that a failover need not wait for DNS.
-        self.endpoints.record_members(&known_addresses(&*self.config.connector, &welcome.members));
-        self.follow_leader(now);
-    }
-
-    /// Connects to the leader if it is another node. Until that succeeds, the current node forwards
-    /// requests.
-    fn follow_leader(&mut self, now: Reading) {
-        let at = self.at(&now);
-        if let (Some(leader), Some(connection), None) =
-            (&self.leader_elsewhere, &self.connection, &self.dial)
-            && self.endpoints.accept_redirect(leader, &connection.address, at)
-        {
-            self.dial_after(Duration::ZERO, leader.clone());
-        }
     }
 
     fn stream_failed(&mut self, fault: &Fault, now: Reading) {
-        self.leave(fault, now);
-        if let Some(connection) = self.connection.take() {
+        if let Some(connection) = self.connections.disconnect(fault, &self.claims, now) {
             self.claims.on_stream_lost(now);
             self.count_failed_renewals();
             self.monitor.record_error(&connection.address, fault, now);
         }
     }
-
-    /// Begins to look for another node. A definite response from the current node ends the search.
-    fn leave(&mut self, fault: &Fault, now: Reading) {
-        let Some(connection) = self.connection.as_ref().filter(|_| !self.is_leaving) else {
-            return;
-        };
-        tracing::debug!(address = %connection.address, %fault, "switching to another node");
-        self.endpoints.failed(&connection.address, self.at(&now));
-        self.is_leaving = true;
-        self.faults_in_a_row = 0;
-        self.schedule_redial();
-    }
-
-    fn schedule_redial(&mut self) {
-        if let Some(ttl) = self.claims.shortest_ttl_held() {
-            self.redial.shorten_to(ttl / DIALS_PER_TTL);
-        }
-        self.redial_pause = self.redial.pause(&*self.config.random);
-    }
-
-    fn dial_after(&mut self, pause: Duration, address: Address) {
-        let CheckedConfig { connector, runtime, connect_timeout, endpoints, .. } =
-            self.config.clone();
-        // Advertised addresses are often unreachable from the client, so they get a shorter
-        // timeout.
-        let is_endpoint =
-            endpoints.iter().any(|endpoint| endpoint.has_same_host_and_port(&address));
-        let timeout = if is_endpoint { connect_timeout } else { connect_timeout / 5 };
-        let (identity, timers, to) = (self.identity.clone(), runtime.clone(), address.clone());
-        let limit = connect_timeout * CONNECT_TIMEOUTS_MAX;
-        let (dialler, has_enough) = (connector.clone(), self.late_dials.len() >= endpoints.len());
-        let dial = async move { Connection::dial(&*dialler, &*timers, to, limit).await };
-        let admit = async move |address, outcome: Result<(Connection, Welcome), Problem>| {
-            let Ok((connection, welcome)) = outcome else { return (address, outcome) };
-            let admitted =
-                identity.admit(&address, &welcome.cluster_id, welcome.members.len()).await;
-            (address, admitted.map(|()| (connection, welcome)).map_err(Problem::from))
-        };
-        self.dial = Some(Box::pin(async move {
-            runtime.sleep(pause).await;
-            let mut dial = dial.boxed();
-            if let Some(outcome) = runtime.timeout(timeout, &mut dial).await {
-                return (admit(address, outcome).await, None);
-            }
-            let late = Err(Fault::Unreachable { why: no_response_message(&address) }.into());
-            let goes_on = !has_enough || is_resolved(&*connector, &address);
-            let outcome = (address.clone(), late);
-            (outcome, goes_on.then(|| async move { admit(address, dial.await).await }.boxed()))
-        }));
-    }
-
-    fn at(&self, now: &Reading) -> Duration {
-        now.holder_elapsed_since(&self.started)
-    }
 }
 
 /// Waits for a message or, if the send queue is full, for room in it. Cancel safe.
-async fn listen(connection: &mut Option<Connection>, idle: bool) -> Event {
+async fn listen(connection: Option<&mut Connection>, idle: bool) -> Event {
     match connection {
         Some(connection) if connection.room() == 0 && !idle => {
             connection.next_or_writable().await.map_or(Event::Woken, Event::NodeMessage)
@@ -664,7 +483,7 @@ async fn listen_to_old(streams: &mut [OldStream]) -> Event {
     Event::LateMessage(at, message)
 }
 
-async fn or_pending<F: Future>(future: Option<F>) -> F::Output {
+pub(super) async fn or_pending<F: Future>(future: Option<F>) -> F::Output {
     match future {
         Some(future) => future.await,
         None => std::future::pending().await,
