@@ -146,7 +146,8 @@ impl ConnectionManager {
     }
 
     /// Connects to the leader if it is another node. Until that succeeds, the current node forwards
-    /// requests.
+    /// requests. Call it in each step, because the leader may have been avoided or unreachable when
+    /// the node reported it.
     pub(crate) fn follow_leader(&mut self, now: Reading) {
         let (Some(leader), None) = (&self.leader_elsewhere, &self.dial) else { return };
         let (State::Connected { connection, .. } | State::Leaving(connection)) = &self.state else {

@@ -271,7 +271,7 @@ impl Session {
                 self.claims.on_old_stream_closed(now);
             }
             Event::DialResult(dialled) => self.on_dial_result(*dialled, now),
-            Event::Woken => self.connections.follow_leader(now),
+            Event::Woken => {}
         }
     }
 
@@ -306,6 +306,7 @@ impl Session {
         if !self.claims.is_empty() {
             self.connections.dial_if_needed(now);
         }
+        self.connections.follow_leader(now);
         if let Some(connection) = self.connections.current() {
             // The clock is read before anything is sent, because the validity of leases counts from
             // this reading.

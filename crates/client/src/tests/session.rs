@@ -285,6 +285,27 @@ async fn the_client_connects_to_the_leader_and_follows_leader_changes() {
 }
 
 #[tokio::test]
+async fn a_busy_client_moves_to_a_new_leader_that_it_had_to_avoid_at_first() {
+    let (cluster, clock) = FakeCluster::start(2).await;
+    let client = client(vec![cluster.endpoint(1)], &clock);
+    let _guard = within(client.acquire("r").ttl(TTL * 100)).await.unwrap();
+    cluster.lead(2);
+    until("the move to node 2", || some_if(cluster.streams(1) == 0)).await;
+    // The clock stands still, so this failover comes within the minimum time between two moves.
+    cluster.lead(1);
+    within(within(client.acquire("work")).await.unwrap().release()).await.unwrap();
+    assert_eq!(cluster.streams(1), 0);
+    clock.advance(ms(500));
+    // Each call is an event, so the timer of the background task never fires.
+    within(async {
+        while cluster.streams(1) == 0 {
+            client.holds("r").await;
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn a_session_follows_a_redirect_to_the_leader() {
     let (cluster, clock) = FakeCluster::start(2).await;
     let client = client(vec![cluster.endpoint(2)], &clock);
