@@ -6,7 +6,7 @@ use leasehold_api::pb::store::v1::store_service_client::StoreServiceClient;
 pub use leasehold_net::{Channel, Runtime, Tokio};
 use leasehold_types::{Address, ClusterId, Fault};
 
-use crate::error::Error;
+use crate::error::{Error, Loss};
 pub use crate::error::{outcome_unknown, unreadable};
 pub use crate::lease::acquire::TTL_DEFAULT;
 use crate::lease::client::Client;
@@ -71,10 +71,10 @@ pub fn discard(lease: &LeaseGuard) -> impl Future<Output = Result<(), Error>> + 
     lease.send_end(true)
 }
 
-/// What has prevented renewals of the lease since the last confirmed one, as in
-/// [`Loss::cause`](crate::Loss::cause). For a program that stops its work without a stop notice.
-pub fn renewal_failure_cause(lease: &LeaseGuard) -> Option<std::sync::Arc<str>> {
-    lease.lease().view.current_cause()
+/// The loss that follows if no further renewal succeeds. For a program that stops its work without a
+/// stop notice.
+pub fn expected_loss(lease: &LeaseGuard) -> Loss {
+    lease.lease().view.expected_loss()
 }
 
 /// Fails with `WRONG_DATABASE` if the client's stores do not all use the same database.

@@ -5,8 +5,8 @@ use std::io;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use leasehold_client::internal::{TTL_DEFAULT, discard, renewal_failure_cause};
-use leasehold_client::{Client, Error, LeaseGuard, LeaseState, Loss, LostReason};
+use leasehold_client::internal::{TTL_DEFAULT, discard, expected_loss};
+use leasehold_client::{Client, Error, LeaseGuard, LeaseState};
 use leasehold_clock::{Clock, MachineClock};
 
 use super::claim::{ClaimArgs, ClaimOptions, ClaimResult, KindArgs, NESTED, await_release};
@@ -260,11 +260,7 @@ fn describe_loss(lease: &LeaseGuard) -> String {
         return format!("the lease on {name} was revoked by an operator; the command was stopped");
     }
     // The watchdog stops the command shortly before the client considers the lease lost.
-    let loss = lease.stop_reason().unwrap_or_else(|| {
-        let mut loss = Loss::from(LostReason::ValidityExpired);
-        loss.cause = renewal_failure_cause(lease);
-        loss
-    });
+    let loss = lease.stop_reason().unwrap_or_else(|| expected_loss(lease));
     format!("the lease on {name} is lost; the command was stopped (token {token}: {loss})")
 }
 

@@ -12,13 +12,15 @@ use leasehold_clock::{Clock, Reading};
 use leasehold_types::{Address, FencingToken, ResourceName};
 use parking_lot::Mutex;
 
-use crate::error::Loss;
+use crate::error::{Loss, LostReason};
 use crate::lease::claims::ClaimKey;
 use crate::lease::validity::Moment;
 
 /// The process counts as paused if the background task has not run for this long. While there are
 /// leases, the task runs at least once per [`CLOCK_POLL_INTERVAL`](super::held::CLOCK_POLL_INTERVAL).
-const PAUSE_MIN: Duration = Duration::from_millis(500);
+const PAUSE_MIN: Duration = Duration::from_millis(250);
+/// A shorter pause is reported only if there is no error, because a busy machine has many of them.
+const LONG_PAUSE_MIN: Duration = Duration::from_millis(500);
 
 /// A snapshot of the statistics of a client. See [`Client::stats`](crate::Client::stats).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -75,6 +77,8 @@ struct State {
     counters: Stats,
     /// The deadline of each lease, earliest first. So a snapshot need not visit every lease.
     deadlines: BTreeMap<(Duration, ClaimKey), Moment>,
+    /// The node of the latest stream.
+    node: Option<Address>,
     last_error: Option<(Reading, String)>,
     /// When the background task last ran.
     awake_at: Reading,
@@ -129,6 +133,10 @@ impl Monitor {
         self.state.lock().counters.failed_renewals += count;
     }
 
+    pub(crate) fn record_connection(&self, address: &Address) {
+        self.state.lock().node = Some(address.clone());
+    }
+
     /// Records an error that prevents renewals.
     pub(crate) fn record_error(&self, address: &Address, error: &dyn Display, now: Reading) {
         // A proxy can send an error text of several lines.
@@ -148,19 +156,25 @@ impl Monitor {
     }
 
     /// Describes what has prevented renewals since the request that was sent at `confirmed`.
-    pub(crate) fn cause_since(&self, confirmed: &Reading) -> Option<Arc<str>> {
+    pub(crate) fn cause_since(&self, confirmed: &Reading, reason: LostReason) -> Option<Arc<str>> {
         let state = self.state.lock();
         let is_later = |at: &Reading| !at.holder_elapsed_since(confirmed).is_zero();
         let recorded = state.pauses.iter().find(|(end, _)| is_later(end)).map(|(_, it)| *it);
         // After a pause, the application can run before the background task does.
         let unrecorded = self.clock.read().holder_elapsed_since(&state.awake_at);
-        let pause = Some(unrecorded).max(recorded).filter(|length| *length >= PAUSE_MIN);
         let error = state.last_error.as_ref().filter(|(at, _)| is_later(at));
+        let least = if error.is_some() { LONG_PAUSE_MIN } else { PAUSE_MIN };
+        let pause = Some(unrecorded).max(recorded).filter(|length| *length >= least);
         let parts = [
             pause.map(|length| format!("this process was paused for {length:.1?}")),
             error.map(|(_, text)| format!("last renewal error: {text}")),
         ];
-        parts.into_iter().flatten().reduce(|all, part| format!("{all}; {part}")).map(Arc::from)
+        let cause = parts.into_iter().flatten().reduce(|all, part| format!("{all}; {part}"));
+        // Timeouts adapt to a slow node, so a lease can also expire before any attempt times out.
+        let slow_node = state.node.as_ref().filter(|_| reason == LostReason::ValidityExpired);
+        cause
+            .or_else(|| Some(format!("the responses from {} were too slow", slow_node?)))
+            .map(Arc::from)
     }
 
     fn index_key(&self, lease: &LeaseLabel, deadline: Moment) -> (Duration, ClaimKey) {

@@ -448,6 +448,7 @@ impl Session {
         // Leases granted on the previous stream must get that stream's cluster id.
         self.report(now);
         self.close_streams_to_old_cluster(now);
+        self.monitor.record_connection(&connection.address);
         self.owners.cluster_id = Some(welcome.cluster_id.clone());
         if let Some(old) = self.connections.on_connected(connection, welcome, now) {
             if self.old_streams.len() == OLD_STREAMS_MAX {

@@ -103,9 +103,9 @@ impl SharedView {
         loss.or_else(|| view.notice_reason.clone())
     }
 
-    /// What has prevented renewals since the last confirmed one.
-    pub(crate) fn current_cause(&self) -> Option<Arc<str>> {
-        self.cause_of(&self.view.lock())
+    /// The loss that follows if no further renewal succeeds.
+    pub(crate) fn expected_loss(&self) -> Loss {
+        self.expected_loss_of(&self.view.lock(), &self.monitor.clock.read())
     }
 
     /// The state of the lease at this moment.
@@ -134,7 +134,7 @@ impl SharedView {
         }
         // A store's refusal gets no cause, because failed renewals do not explain it.
         if reason != LostReason::Released && reason.store_refusal().is_none() {
-            view.cause = self.cause_of(&view);
+            view.cause = self.cause_of(&view, reason);
         }
         self.announce(&mut view, LeaseState::Lost { reason });
         None
@@ -187,21 +187,25 @@ impl SharedView {
         match state {
             _ if !state.differs_in_kind(&view.state) => {}
             LeaseState::Stopping { .. } => {
-                let reason = match view.is_hold_over(&now) {
-                    true => LostReason::MaxHold,
-                    false => view.validity.expiry_reason(),
-                };
-                view.notice_reason = Some(Loss { reason, cause: self.cause_of(view) });
+                view.notice_reason = Some(self.expected_loss_of(view, &now))
             }
-            LeaseState::Lost { .. } => view.cause = self.cause_of(view),
+            LeaseState::Lost { reason } => view.cause = self.cause_of(view, reason),
             LeaseState::Held { .. } | LeaseState::Uncertain { .. } => {}
         }
         self.announce(view, state);
         state
     }
 
-    fn cause_of(&self, view: &View) -> Option<Arc<str>> {
-        self.monitor.cause_since(&view.validity.confirmed_at())
+    fn expected_loss_of(&self, view: &View, now: &Reading) -> Loss {
+        let reason = match view.is_hold_over(now) {
+            true => LostReason::MaxHold,
+            false => view.validity.expiry_reason(),
+        };
+        Loss { reason, cause: self.cause_of(view, reason) }
+    }
+
+    fn cause_of(&self, view: &View, reason: LostReason) -> Option<Arc<str>> {
+        self.monitor.cause_since(&view.validity.confirmed_at(), reason)
     }
 
     fn announce(&self, view: &mut View, state: LeaseState) {

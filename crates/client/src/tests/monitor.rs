@@ -60,11 +60,14 @@ async fn the_cause_of_a_loss_omits_what_happened_before_the_last_confirmed_renew
     cluster.inject_fault(1, |faults| faults.cut_off = false);
     advance_clock_until("a renewal", &clock, ms(2), || (guard.bound() != first).then_some(()))
         .await;
-    assert_eq!(crate::internal::renewal_failure_cause(&guard), None);
     clock.suspend(TTL * 2);
     let loss = guard.stop_reason().unwrap();
     assert_eq!(loss.reason, LostReason::ValidityExpired);
-    assert!(loss.cause.unwrap().starts_with("this process was paused for 18."));
+    let cause = loss.cause.unwrap();
+    assert!(
+        cause.starts_with("this process was paused for 18.") && !cause.contains(';'),
+        "{cause}"
+    );
     assert_eq!((log::lines("stop notice").len(), log::lines("lease lost").len()), (0, 1));
 }
 

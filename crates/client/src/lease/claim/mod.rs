@@ -422,6 +422,8 @@ impl Claim {
             return;
         }
         self.phase = Phase::Held { token };
+        // The failures of the Acquire must not delay the first renewal, which may be due already.
+        self.backoff.reset();
         (self.has_reported, self.may_work) = (true, true);
         let (ttl, request) = (self.ttl, self.acquire.request);
         step.events.push(ClaimEvent::Granted { token, slot, request, ttl, validity });

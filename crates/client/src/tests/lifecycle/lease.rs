@@ -306,6 +306,7 @@ impl Lease {
             facts.states.reach_if(blames_node && !blames_pause, "the log blames a node");
             facts.states.reach_if(blames_pause && !blames_node, "the log blames a pause");
             assert!(!blames_pause || facts.had_pause, "{line}");
+            assert!(!line.contains("too slow") || facts.had_network_fault, "{line}");
             let is_expiry = line.contains(&LostReason::ValidityExpired.to_string());
             assert!(!is_expiry || blames_node || blames_pause, "no cause: {line}");
         }
