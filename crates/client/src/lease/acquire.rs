@@ -32,7 +32,8 @@ impl Client {
     ///   [`Refusal::InLockDelay`]), or the cluster refuses for another reason, such as a full
     ///   quota.
     /// * [`Error::WaitOver`] if the resource was not granted within the wait limit.
-    /// * [`Error::Denied`] if the client lacks the `hold` permission.
+    /// * [`Error::Denied`] if the client lacks the `hold` permission, or if its current bearer
+    ///   token is not accepted, also during the wait.
     /// * [`Error::Fault`] if no definite response arrives within the wait limit plus the request
     ///   timeout. The client cancels the claim in the background.
     /// * [`Error::Closed`] after [`close`](Self::close).

@@ -98,9 +98,9 @@ impl Claims {
         self.entries.is_empty()
     }
 
-    /// Whether a Release or Cancel is unanswered.
+    /// Whether a Release or Cancel is unanswered, and `flush` should wait for it.
     pub fn is_any_ending(&self) -> bool {
-        self.entries.values().any(|entry| entry.claim.is_ending())
+        self.entries.values().any(|entry| entry.claim.delays_flush())
     }
 
     /// Adds a claim. Its Acquire is sent with the next [`Self::take_messages`].
@@ -176,6 +176,16 @@ impl Claims {
         self.advance_to(&now);
         for key in self.entries.keys().copied().collect::<Vec<_>>() {
             self.update_claim(key, now, |claim, step| claim.refuse_unsent(error, step));
+        }
+    }
+
+    /// Fails every acquire with this error, because the client has no valid credential. Leases keep
+    /// trying until their validity runs out.
+    pub fn deny_acquires(&mut self, error: &Error, now: Reading) {
+        self.advance_to(&now);
+        let pending = self.entries.iter().filter(|(_, entry)| entry.claim.is_pending());
+        for key in Vec::from_iter(pending.map(|(key, _)| *key)) {
+            self.update_claim(key, now, |claim, step| claim.deny(error, step));
         }
     }
 

@@ -7,7 +7,7 @@ use leasehold_api::Problem;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
 use leasehold_net::{Connector, Runtime, endpoint, no_response_message};
-use leasehold_types::{Address, Fault, with_causes};
+use leasehold_types::{AccessRefusal, Address, Fault, with_causes};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
@@ -102,11 +102,20 @@ impl Connection {
 }
 
 fn read(message: Option<Result<pb::SessionResponse, tonic::Status>>) -> Result<NodeMessage, Fault> {
-    match message {
-        Some(Ok(response)) => wire::node_message(response).map_err(unreadable),
-        Some(Err(status)) => Err(fault(&status)),
-        None => Err(outcome_unknown("the node closed the stream")),
+    let message = match message {
+        Some(Ok(response)) => wire::node_message(response).map_err(unreadable)?,
+        Some(Err(status)) => return Err(fault(&status)),
+        None => return Err(outcome_unknown("the node closed the stream")),
+    };
+    // A stream presents its credential only when it opens. So this refusal ends the stream, and
+    // only the next dial shows whether the client's current credential is valid.
+    if let NodeMessage::Answered(_, answer) = &message
+        && let Some(Problem::Access(refusal @ AccessRefusal::NotAuthenticated { .. })) =
+            answer.error()
+    {
+        return Err(outcome_unknown(refusal.to_string()));
     }
+    Ok(message)
 }
 
 /// Converts the status that ended a stream. Anything but a fault counts as an unknown outcome.

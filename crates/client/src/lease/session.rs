@@ -21,7 +21,7 @@ use futures_util::FutureExt;
 use futures_util::future::select_all;
 use leasehold_api::Problem;
 use leasehold_clock::Reading;
-use leasehold_types::{Acquire, Fault};
+use leasehold_types::{AccessRefusal, Acquire, Fault};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::config::CheckedConfig;
@@ -437,6 +437,11 @@ impl Session {
                         if !self.identity.is_confirmed() {
                             self.claims.refuse_unsent(&fault.into(), now);
                         }
+                    }
+                    Problem::Access(refusal @ AccessRefusal::NotAuthenticated { .. })
+                        if self.connections.current().is_none() =>
+                    {
+                        self.claims.deny_acquires(&refusal.into(), now);
                     }
                     problem => self.claims.on_connect_failed(problem, now),
                 }

@@ -31,6 +31,7 @@ impl Claim {
             }
             // The application may still wait for the result of its release.
             Phase::Ending(Ending { then: AfterEnd::Report | AfterEnd::ReportCause, .. }) => {}
+            Phase::Ending(Ending { then: AfterEnd::ForgetDenied, .. }) => {}
             Phase::Ending(ending) => {
                 ending.then = AfterEnd::Forget;
                 ending.until = until;
@@ -74,6 +75,15 @@ impl Claim {
         }
     }
 
+    /// Fails the acquire, because the client has no valid credential.
+    pub(crate) fn deny(&mut self, error: &Error, step: &mut Step<'_>) {
+        self.fail(error.clone(), step);
+        self.give_up(step);
+        if let Phase::Ending(ending) = &mut self.phase {
+            ending.then = AfterEnd::ForgetDenied;
+        }
+    }
+
     /// Handles the confirmed end of the claim. `ended_now` is true if our Release or Cancel may
     /// have ended it.
     pub(super) fn on_end_confirmed(&mut self, ended_now: bool, step: &mut Step<'_>) {
@@ -82,9 +92,10 @@ impl Claim {
             return self.terminate(Ok(ended_now), step);
         };
         match then {
-            AfterEnd::Forget | AfterEnd::Report | AfterEnd::ReportCause => {
-                self.terminate(Ok(ended_now), step)
-            }
+            AfterEnd::Forget
+            | AfterEnd::ForgetDenied
+            | AfterEnd::Report
+            | AfterEnd::ReportCause => self.terminate(Ok(ended_now), step),
             AfterEnd::Refuse(refusal) => {
                 self.fail(refusal, step);
                 self.terminate(Ok(ended_now), step);
@@ -116,6 +127,10 @@ impl Claim {
     fn latest_expiry(&self, step: &Step<'_>) -> Duration {
         let ttl = self.ttl().max(self.acquire.ttl.as_duration());
         step.at + ttl + step.settings.request_timeout
+    }
+
+    pub(crate) const fn delays_flush(&self) -> bool {
+        matches!(&self.phase, Phase::Ending(it) if !matches!(it.then, AfterEnd::ForgetDenied))
     }
 
     pub(crate) const fn is_ending(&self) -> bool {

@@ -32,6 +32,8 @@
 //!   have the lease yet, the claim cancels its request id, and acquires again.
 //! * A refusal is reported only when no earlier attempt can still be granted. So if attempts are
 //!   unanswered, the claim first cancels its request id.
+//! * Without a valid credential, a claim cannot be cancelled. So its acquire fails immediately, and
+//!   the claim keeps trying to cancel in the background.
 
 mod ending;
 mod responses;
@@ -197,6 +199,8 @@ pub(super) struct Ending {
 pub(super) enum AfterEnd {
     /// Remove the claim: its result has been reported.
     Forget,
+    /// Like `Forget`, but `flush` does not wait, because the client has no valid credential.
+    ForgetDenied,
     /// Report whether the release has ended the lease.
     Report,
     /// A retried release found no lease. Send a renewal, whose refusal contains the end reason, and
@@ -260,6 +264,11 @@ impl Claim {
     /// The ttl that the cluster applies. Before the first response, this is the requested ttl.
     pub(crate) const fn ttl(&self) -> Duration {
         self.ttl.as_duration()
+    }
+
+    /// Whether the application waits for the result of the acquire.
+    pub(crate) const fn is_pending(&self) -> bool {
+        !self.has_reported
     }
 
     /// Whether the application has the lease.

@@ -24,6 +24,10 @@ pub enum Event {
     StoreRefuses,
     /// The client gets a new certificate, so the cluster refuses to release the lease by its token.
     NewPrincipal,
+    /// The credential of the open streams ends, and the client has a new one.
+    RotateCredential,
+    /// The credential of the open streams ends, and the client has no valid one during this span.
+    RevokeCredential(Span),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -116,7 +120,7 @@ impl Dice {
 
     /// One step, or a few steps that chance would seldom put together.
     fn episode(&mut self) -> Vec<Step> {
-        match self.0.u8(..17) {
+        match self.0.u8(..19) {
             0 => vec![self.acquire()],
             1 => vec![Step(self.fault(), 0), self.acquire()],
             2 => vec![self.end(), self.acquire()],
@@ -156,6 +160,13 @@ impl Dice {
                 let steps = [self.step(event), self.disturbance(), self.end()];
                 self.with_new_lease(&steps)
             }
+            // A second job waits while its stream is affected.
+            14 | 15 => {
+                let events = [Event::RotateCredential, Event::RevokeCredential(self.span())];
+                let event = self.pick(&events);
+                let steps = [Step(self.acquire().0, 30), self.step(event), self.end()];
+                self.with_new_lease(&steps)
+            }
             _ => vec![self.disturbance()],
         }
     }
@@ -190,7 +201,7 @@ impl Dice {
     }
 
     fn disturbance(&mut self) -> Step {
-        let event = match self.0.u8(..23) {
+        let event = match self.0.u8(..25) {
             0..3 => Event::Pause(self.span()),
             3..6 => Event::Suspend(self.span()),
             6..8 => Event::Disconnect,
@@ -200,6 +211,8 @@ impl Dice {
             13 => Event::Close,
             14 | 15 => Event::Revoke,
             16 => Event::StoreRefuses,
+            17 => Event::RotateCredential,
+            18 => Event::RevokeCredential(self.span()),
             _ => self.fault(),
         };
         self.step(event)

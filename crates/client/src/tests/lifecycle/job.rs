@@ -24,6 +24,7 @@ pub struct Job {
     pub request: Option<RequestId>,
     pub lease: Option<Lease>,
     is_refused: bool,
+    is_denied: bool,
     /// A request id that was reported as revoked before the job had its lease.
     revoked: Option<RequestId>,
     /// When the job stopped needing its claim. It then calls `flush`, unless it calls `close`.
@@ -63,6 +64,7 @@ impl Job {
             request: None,
             lease: None,
             is_refused: false,
+            is_denied: false,
             revoked: None,
             over_at: None,
             flush_call: None,
@@ -223,6 +225,15 @@ impl Job {
                 !self.client.is_closed() && !facts.is_overdue(self.deadline()),
                 "`acquire` still waits"
             );
+            let denied_for =
+                facts.now.saturating_sub(facts.unauthenticated.start.max(self.asked_at));
+            assert!(
+                !facts.unauthenticated.contains(&facts.now)
+                    || denied_for < 2_500
+                    || facts.had_pause
+                    || facts.had_network_fault,
+                "`acquire` waits without a credential"
+            );
             if facts.is_calm_for(facts.now - self.asked_at + REQUEST_TIMEOUT)
                 && facts.now > self.asked_at + 100
             {
@@ -239,7 +250,11 @@ impl Job {
     fn on_failure(&mut self, error: &Error, facts: &Facts<'_>) {
         let wait = self.options.wait;
         self.is_refused = matches!(error, Error::Refused(_) | Error::WaitOver(_));
+        self.is_denied = matches!(error, Error::Denied(_));
         facts.states.reach(match error {
+            Error::Denied(_) if facts.unauthenticated.contains(&facts.now) => {
+                if self.standing(facts).is_some() { "denial of a waiter" } else { "denial" }
+            }
             Error::Refused(Refusal::Held { .. } | Refusal::Ended { why: EndReason::Forced })
                 if wait == 0 =>
             {
@@ -268,7 +283,11 @@ impl Job {
         facts.states.reach_if(is_left, "leave");
         let has_given_up = facts.now >= self.over_at.unwrap() + self.options.ttl + REQUEST_TIMEOUT;
         assert!(
-            is_left || has_given_up || self.standing(facts).is_none(),
+            is_left
+                || has_given_up
+                || self.is_denied
+                || self.options.habit == Habit::NeverAwaits && !facts.unauthenticated.is_empty()
+                || self.standing(facts).is_none(),
             "a claim outlives `flush` or `close`"
         );
     }

@@ -197,7 +197,9 @@ impl Lease {
                 self.expect_loss(LostReason::Revoked);
             } else if left.is_zero() {
                 assert!(
-                    facts.had_network_fault || !facts.is_calm_for(80),
+                    facts.had_network_fault
+                        || !facts.unauthenticated.is_empty()
+                        || !facts.is_calm_for(80),
                     "not renewed after a pause"
                 );
                 facts.states.reach_if(facts.timers_are_late, "expiry during a suspension");

@@ -9,6 +9,7 @@
 //! - After a store's refusal, a lease is lost and is not renewed, but is not freed early either.
 //! - A release skips the lock-delay and `hold_at_least` only if the application has asked for that.
 //! - The results of `acquire`, `release`, `flush` and `close` are timely and true.
+//! - An acquire is denied only while the client has no valid credential, and then soon.
 //! - Each stop notice and each loss is logged once, with its cause. The statistics are exact.
 //!
 //! To add an event, generate it in [`events`], and apply it in [`World::apply`]. The expectations
@@ -22,6 +23,7 @@ mod lease;
 mod machine;
 mod network;
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::task::{Context, Waker};
 
@@ -42,6 +44,9 @@ use crate::{Client, ClientConfig};
 const REQUEST_TIMEOUT: u64 = 1_500;
 /// The client notices a suspension within this time. See [`crate::LeaseGuard::lost`].
 const WAKE_UP: u64 = 200;
+
+/// A third of the longest ttl.
+const RENEWAL_INTERVAL_MAX: u64 = 600;
 
 const REQUIRED_STATES: &[&str] = &[
     "late request",
@@ -83,6 +88,8 @@ const REQUIRED_STATES: &[&str] = &[
     "the log blames a pause",
     "release logs a loss",
     "failed renewal",
+    "request with an old credential",
+    "denial of a waiter",
 ];
 
 #[test]
@@ -107,6 +114,8 @@ pub struct Facts<'a> {
     faulty_until: Option<u64>,
     had_network_fault: bool,
     had_pause: bool,
+    /// The latest span in which the client has no valid credential.
+    unauthenticated: Range<u64>,
     /// The total length of the pauses between a call and the next run of the background task. A
     /// time limit starts only when that task sees the call.
     paused: u64,
@@ -135,6 +144,7 @@ struct World<'a> {
     now: u64,
     faulty_until: Option<u64>,
     had_pause: bool,
+    unauthenticated: Range<u64>,
     paused: u64,
     /// The time of each grant.
     grant_times: Vec<u64>,
@@ -161,6 +171,7 @@ impl<'a> World<'a> {
             now: 0,
             faulty_until: None,
             had_pause: false,
+            unauthenticated: 0..0,
             paused: 0,
             grant_times: Vec::new(),
             wake_up_left: 0,
@@ -226,13 +237,26 @@ impl<'a> World<'a> {
                     lease.refuse_token();
                 }
             }
+            Event::RotateCredential => self.end_credential(0),
+            Event::RevokeCredential(span) => {
+                let time = self.length(span);
+                self.unauthenticated = self.now..self.now + time;
+                self.end_credential(time);
+            }
             Event::NewPrincipal => self.network.foreign_token = self.network.cluster.holder(),
         }
+    }
+
+    fn end_credential(&mut self, outage: u64) {
+        self.network.end_credential(self.now);
+        // The client may find out only with its next renewal.
+        self.disturb(outage + RENEWAL_INTERVAL_MAX);
     }
 
     /// Ends the faults and then the application.
     fn finish(mut self) {
         self.network.fault = self.network.fault.map(|(fault, _)| (fault, self.now));
+        self.unauthenticated.end = self.unauthenticated.end.min(self.now);
         self.run(2_000);
         let (jobs, facts) = self.split();
         jobs.iter_mut().for_each(|job| job.end(End::Drop, &facts));
@@ -282,6 +306,8 @@ impl<'a> World<'a> {
         let context = &mut Context::from_waker(&waker);
         self.grant_times.resize(self.network.cluster.granted.len(), self.now);
         let responses = self.network.deliver(self.now);
+        let is_rejected = self.unauthenticated.contains(&self.now);
+        self.node.inject_fault(1, |faults| faults.rejects_credential = is_rejected);
         machine.fire_timers();
         while machine.is_woken() {
             machine.poll_tasks(context);
@@ -321,6 +347,7 @@ impl<'a> World<'a> {
             faulty_until: self.faulty_until,
             had_network_fault: self.network.fault.is_some(),
             had_pause: self.had_pause,
+            unauthenticated: self.unauthenticated.clone(),
             paused: self.paused,
             granted_at: self.grant_times.last().copied().unwrap_or(0),
             timers_are_late: self.wake_up_left > 0,

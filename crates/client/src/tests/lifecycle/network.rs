@@ -9,7 +9,7 @@ use leasehold_types::{FencingToken, Refusal};
 use super::events::Fault;
 use crate::error::outcome_unknown;
 use crate::lease::message::{Command, Reply};
-use crate::tests::support::fake_lease::Session;
+use crate::tests::support::fake_lease::{Session, not_authenticated};
 use crate::tests::support::model::Model;
 use crate::tests::support::wire;
 
@@ -48,6 +48,8 @@ pub struct Network {
     /// The messages in flight with their times of arrival. Those with a reply are on the way back.
     in_flight: Vec<(u64, Request, Option<Reply>)>,
     pushed_grants: usize,
+    /// The number of streams whose credential has ended.
+    unauthenticated_sessions: usize,
 }
 
 impl Network {
@@ -116,6 +118,10 @@ impl Network {
 
     fn apply(&mut self, request: &Request, states: &States) -> Reply {
         let problem: Problem = match (request.fault, &request.command) {
+            _ if request.session < self.unauthenticated_sessions => {
+                states.reach("request with an old credential");
+                not_authenticated()
+            }
             (Some(Fault::NoLeader | Fault::LostRequests), _) => {
                 leasehold_types::Fault::NoLeader { leader_address: None }.into()
             }
@@ -132,6 +138,18 @@ impl Network {
             (_, command) => return self.cluster.apply(command),
         };
         Reply::Failed { problem, retry_after: None }
+    }
+
+    /// Ends the credential of all open streams. At even times, the node closes the streams. At odd
+    /// times, it only refuses their requests.
+    pub fn end_credential(&mut self, now: u64) {
+        self.unauthenticated_sessions = self.sessions.len();
+        if now.is_multiple_of(2) {
+            for session in self.sessions.iter_mut().filter_map(Option::take) {
+                // This fails if the client has just closed the stream.
+                _ = session.responses.try_send(Err(not_authenticated().into()));
+            }
+        }
     }
 
     /// Pushes a new grant.

@@ -19,7 +19,7 @@ use leasehold_api::{
     CheckedCancel, CheckedRelease, Problem, acquire_from_wire, duration_from_ms, renew_from_wire,
 };
 use leasehold_clock::Clock;
-use leasehold_types::{Acquire, Address, Caller, Fault, Refusal, RequestId};
+use leasehold_types::{AccessRefusal, Acquire, Address, Caller, Fault, Refusal, RequestId};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
@@ -53,6 +53,8 @@ pub struct Faults {
     pub no_pushes: bool,
     /// Refuses new streams, Status and List.
     pub down: bool,
+    /// Refuses new streams with [`not_authenticated`].
+    pub rejects_credential: bool,
 }
 
 /// A command, and the node that received it.
@@ -419,6 +421,9 @@ impl LeaseService for FakeNode {
             if shared.nodes[&self.node].faults.down {
                 return Err(Status::unavailable("down"));
             }
+            if shared.nodes[&self.node].faults.rejects_credential {
+                return Err(not_authenticated().into());
+            }
             let welcome = self.cluster.welcome(&shared, self.node);
             sender.try_send(Ok(welcome)).expect("room");
             if let Some(sessions) = &mut shared.sessions {
@@ -576,6 +581,10 @@ impl FakeNode {
             None => std::future::pending().await,
         }
     }
+}
+
+pub fn not_authenticated() -> Problem {
+    AccessRefusal::NotAuthenticated { why: "it was removed".into() }.into()
 }
 
 fn status(bad: leasehold_types::BadField) -> Status {
