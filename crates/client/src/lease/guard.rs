@@ -319,8 +319,8 @@ impl LeaseGuard {
     pub fn leave(self) -> Moment {
         let bound = self.bound();
         // If the lease has already ended, its release must continue.
-        if self.lease.view.mark_lost(LostReason::Released).is_none_or(|it| it.reason.keeps_claim())
-        {
+        let earlier = self.lease.view.mark_lost(LostReason::Released);
+        if self.release.get().is_none() && earlier.is_none_or(|it| it.reason.keeps_claim()) {
             self.client.session().end(EndRequest::Leave(self.lease.key));
         }
         bound
