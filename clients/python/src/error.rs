@@ -56,6 +56,9 @@ pub(crate) fn to_python(failure: impl Into<Failure>) -> PyErr {
         Error::Lost(_) | Error::Refused(Refusal::Ended { .. } | Refusal::NotHolder { .. }) => {
             python::LeaseLost::new_err
         }
+        Error::Refused(Refusal::Unknown(_)) if error.reason() == "ENDED" => {
+            python::LeaseLost::new_err
+        }
         Error::Store(StoreRefusal::VersionMismatch { .. }) => python::VersionMismatch::new_err,
         Error::Refused(_) | Error::Store(_) | Error::Denied(_) => python::Refused::new_err,
         Error::Fault(_) => python::Unavailable::new_err,

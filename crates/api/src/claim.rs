@@ -64,6 +64,15 @@ pub fn kind_from_wire(kind: i32, slots: u32) -> Result<LeaseKind, BadField> {
     }
 }
 
+/// Like [`kind_from_wire`], for a response. A kind that a newer server has added becomes
+/// [`LeaseKind::Shared`], because that kind promises the least.
+///
+/// # Errors
+/// [`BadField`] if `slots` does not fit a known kind.
+pub fn kind_from_response(kind: i32, slots: u32) -> Result<LeaseKind, BadField> {
+    pb::LeaseKind::try_from(kind).map_or(Ok(LeaseKind::Shared), |_| kind_from_wire(kind, slots))
+}
+
 /// Converts a held claim to its protobuf message. Returns `None` if the claim waits in the queue.
 pub fn lease_from_answer(claim: &ClaimAnswer) -> Option<pb::Lease> {
     let Standing::Held { token } = claim.standing else { return None };
@@ -131,7 +140,7 @@ pub fn answer_from_claim(claim: &pb::Claim) -> Result<ClaimAnswer, BadField> {
             holder: Holder::new(&waiting.holder)?,
             request: id_from_wire(&waiting.request_id)?,
             ttl: ttl_from_wire(waiting.ttl.as_ref())?,
-            kind: kind_from_wire(waiting.kind, waiting.slots)?,
+            kind: kind_from_response(waiting.kind, waiting.slots)?,
             slot: None,
             standing: Standing::Waiting { place: waiting.place },
             valid_for_ms: valid_for_from_wire(waiting.valid_for.as_ref())?,
@@ -151,7 +160,7 @@ pub fn answer_from_lease(lease: &pb::Lease) -> Result<ClaimAnswer, BadField> {
         holder: Holder::new(&lease.holder)?,
         request: id_from_wire(&lease.request_id)?,
         ttl: ttl_from_wire(lease.ttl.as_ref())?,
-        kind: kind_from_wire(lease.kind, lease.slots)?,
+        kind: kind_from_response(lease.kind, lease.slots)?,
         slot: lease.slot,
         standing: Standing::Held { token: FencingToken::from_wire(lease.token)? },
         valid_for_ms: valid_for_from_wire(lease.valid_for.as_ref())?,

@@ -4,12 +4,16 @@
 //! Both forms have the same five fields, and can be converted back into the original problem. Any
 //! other status, from a proxy or the gRPC library, becomes an unknown outcome, because it does not
 //! tell whether the request was applied.
+//!
+//! A newer server can send a reason that this version does not know. The problem then keeps all
+//! five fields. The status code and the metadata `applied` decide whether the client retries.
 
 use std::collections::HashMap;
 use std::error::Error;
+use std::sync::OnceLock;
 use std::time::Duration;
 
-use leasehold_types::Fault;
+use leasehold_types::{Codes, Fault, GrpcStatus, Refusal, UnknownError, exit_code};
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt};
 
@@ -19,6 +23,10 @@ use crate::problem::Problem;
 
 /// The `ErrorInfo.domain` in all errors of Leasehold servers.
 pub const ERROR_DOMAIN: &str = "leasehold";
+/// The longest reason that `google.rpc.ErrorInfo` allows, in bytes.
+const REASON_BYTES_MAX: usize = 63;
+/// The number of different unknown reasons that a process keeps.
+const UNKNOWN_REASONS_MAX: usize = 256;
 
 /// The wire format of a [`Problem`], for a gRPC status or a message inside a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,14 +79,72 @@ impl Failure {
         })
     }
 
-    /// Converts back into the original problem, or into an unknown outcome if the reason is unknown
-    /// or a value is missing.
+    /// Converts back into the original problem. If the reason or a value is unknown, returns
+    /// [`Fault::Unknown`] if a retry can help, and [`Refusal::Unknown`] otherwise.
     pub fn problem(&self) -> Problem {
         let find = |name: &str| self.metadata.get(name).cloned();
-        Problem::from_metadata(&self.reason, &find).unwrap_or_else(|| {
-            let why = format!("{:?} {}: {}", self.code, self.reason, self.message);
-            Fault::OutcomeUnknown { why }.into()
-        })
+        Problem::from_metadata(&self.reason, &find).unwrap_or_else(|| self.unknown_problem())
+    }
+
+    fn unknown_problem(&self) -> Problem {
+        use GrpcStatus::{
+            Cancelled, DataLoss, DeadlineExceeded, Internal, InvalidArgument, PermissionDenied,
+            Unauthenticated, Unavailable, Unknown,
+        };
+        let status = grpc_status(self.code);
+        let surely_not_applied = self.metadata.get("applied").is_some_and(|it| it == "no");
+        let is_fault = match status {
+            Unknown | Internal | Unavailable | DeadlineExceeded | Cancelled | DataLoss => true,
+            _ => surely_not_applied && self.retry_after.is_some(),
+        };
+        let exit_code = Problem::exit_code_of(&self.reason).unwrap_or(match status {
+            _ if is_fault || !surely_not_applied => exit_code::UNAVAILABLE,
+            InvalidArgument => exit_code::USAGE,
+            PermissionDenied | Unauthenticated => exit_code::NOT_ALLOWED,
+            _ => exit_code::OTHER,
+        });
+        let retry_after_ms =
+            self.retry_after.map(|delay| u64::try_from(delay.as_millis()).unwrap_or(u64::MAX));
+        let reason = intern(&self.reason).unwrap_or("UNKNOWN");
+        let error = Box::new(UnknownError {
+            codes: Codes { reason, status, exit_code, surely_not_applied, retry_after_ms },
+            message: self.message.clone(),
+            metadata: self.metadata.clone().into_iter().collect(),
+        });
+        if is_fault { Fault::Unknown(error).into() } else { Refusal::Unknown(error).into() }
+    }
+}
+
+/// Interns an unknown reason, because reasons are static strings. `None` if the reason is malformed
+/// or the table is full, so that a server cannot use up the client's memory.
+fn intern(reason: &str) -> Option<&'static str> {
+    static REASONS: [OnceLock<Box<str>>; UNKNOWN_REASONS_MAX] =
+        [const { OnceLock::new() }; UNKNOWN_REASONS_MAX];
+    let is_word = reason.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+    if !is_word || !(1..=REASON_BYTES_MAX).contains(&reason.len()) {
+        return None;
+    }
+    REASONS.iter().map(|slot| &**slot.get_or_init(|| reason.into())).find(|it| *it == reason)
+}
+
+const fn grpc_status(code: Code) -> GrpcStatus {
+    match code {
+        Code::Ok | Code::Unknown => GrpcStatus::Unknown,
+        Code::Cancelled => GrpcStatus::Cancelled,
+        Code::InvalidArgument => GrpcStatus::InvalidArgument,
+        Code::DeadlineExceeded => GrpcStatus::DeadlineExceeded,
+        Code::NotFound => GrpcStatus::NotFound,
+        Code::AlreadyExists => GrpcStatus::AlreadyExists,
+        Code::PermissionDenied => GrpcStatus::PermissionDenied,
+        Code::ResourceExhausted => GrpcStatus::ResourceExhausted,
+        Code::FailedPrecondition => GrpcStatus::FailedPrecondition,
+        Code::Aborted => GrpcStatus::Aborted,
+        Code::OutOfRange => GrpcStatus::OutOfRange,
+        Code::Unimplemented => GrpcStatus::Unimplemented,
+        Code::Internal => GrpcStatus::Internal,
+        Code::Unavailable => GrpcStatus::Unavailable,
+        Code::DataLoss => GrpcStatus::DataLoss,
+        Code::Unauthenticated => GrpcStatus::Unauthenticated,
     }
 }
 
@@ -287,15 +353,49 @@ mod tests {
         }
     }
 
+    fn failure(code: Code, reason: &str, metadata: &[(&str, &str)]) -> Failure {
+        let metadata = metadata.iter().map(|(name, it)| (name.to_string(), it.to_string()));
+        let (reason, message) = (reason.into(), "a new error".into());
+        Failure { code, reason, message, metadata: metadata.collect(), retry_after: None }
+    }
+
     #[test]
-    fn a_known_error_reason_with_missing_metadata_maps_to_outcome_unknown() {
-        let failure = Failure {
-            code: Code::Aborted,
-            reason: "HELD".into(),
-            message: String::new(),
-            metadata: HashMap::new(),
-            retry_after: None,
-        };
-        assert!(matches!(failure.problem(), Problem::Fault(Fault::OutcomeUnknown { .. })));
+    fn an_unknown_reason_is_kept_and_its_code_decides_whether_it_is_a_fault() {
+        let (no, soon) = (&[("applied", "no")][..], Some(Duration::from_millis(70)));
+        for (code, metadata, retry_after, is_fault, exit_code) in [
+            (Code::Aborted, no, None, false, 1),
+            (Code::InvalidArgument, no, None, false, 2),
+            (Code::PermissionDenied, no, None, false, 77),
+            (Code::ResourceExhausted, no, soon, true, 69),
+            (Code::Aborted, &[], None, false, 69),
+            (Code::Aborted, &[], soon, false, 69),
+            (Code::Unavailable, no, None, true, 69),
+            (Code::Internal, &[("applied", "partly")], None, true, 69),
+            (Code::DataLoss, &[], None, true, 69),
+        ] {
+            let sent = Failure { retry_after, ..failure(code, "NOVA", metadata) };
+            let problem = Problem::from(&sent.clone().into_status());
+            assert_eq!(matches!(problem, Problem::Fault(_)), is_fault, "{sent:?}");
+            assert_eq!(problem.surely_not_applied(), metadata == no, "{sent:?}");
+            assert_eq!(problem.codes().exit_code, exit_code, "{sent:?}");
+            assert!(problem.to_string().starts_with("NOVA: a new error"), "{problem}");
+            assert_eq!(Failure { message: sent.message.clone(), ..(&problem).into() }, sent);
+        }
+    }
+
+    #[test]
+    fn a_known_reason_with_an_unknown_value_keeps_its_exit_code() {
+        let metadata = [("why", "preempted"), ("applied", "no")];
+        let problem = failure(Code::FailedPrecondition, "ENDED", &metadata).problem();
+        assert!(matches!(problem, Problem::Refusal(Refusal::Unknown(_))), "{problem:?}");
+        assert_eq!((problem.reason(), problem.codes().exit_code), ("ENDED", 76));
+        assert_eq!(problem.metadata()["why"], "preempted");
+    }
+
+    #[test]
+    fn a_malformed_reason_is_not_kept() {
+        for reason in ["", "TWO\nLINES", &"A".repeat(REASON_BYTES_MAX + 1)] {
+            assert_eq!(failure(Code::Aborted, reason, &[]).problem().reason(), "UNKNOWN");
+        }
     }
 }

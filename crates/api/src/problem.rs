@@ -100,6 +100,9 @@ impl Problem {
     /// The values in the error message, as `ErrorInfo.metadata`.
     pub fn metadata(&self) -> HashMap<String, String> {
         let metadata = match self {
+            Self::Refusal(Refusal::Unknown(error)) | Self::Fault(Fault::Unknown(error)) => {
+                return error.metadata.clone().into_iter().collect();
+            }
             Self::BadField(bad) => bad.metadata(),
             Self::Refusal(refusal) => refusal.metadata(),
             Self::Store(refusal) => refusal.metadata(),
@@ -110,6 +113,19 @@ impl Problem {
         };
         let applied = self.surely_not_applied().then(|| ("applied", "no".to_owned()));
         metadata.into_iter().chain(applied).map(|(name, value)| (name.to_owned(), value)).collect()
+    }
+
+    /// The CLI's exit code for a reason. `None` if the reason is unknown.
+    pub(crate) fn exit_code_of(reason: &str) -> Option<u8> {
+        let tables = [
+            Refusal::exit_code_of,
+            StoreRefusal::exit_code_of,
+            WatchRefusal::exit_code_of,
+            MembersRefusal::exit_code_of,
+            AccessRefusal::exit_code_of,
+            Fault::exit_code_of,
+        ];
+        tables.into_iter().find_map(|exit_code_of| exit_code_of(reason))
     }
 
     /// Builds a problem from its reason and its values. `None` if the reason is unknown or a value

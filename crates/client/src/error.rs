@@ -20,6 +20,7 @@ pub enum Error {
     #[error(transparent)]
     BadField(#[from] BadField),
     /// The cluster refused the request. No earlier attempt of an acquire can be granted later.
+    /// [`Refusal::Unknown`] can also come from a store.
     #[error(transparent)]
     Refused(#[from] Refusal),
     /// The resource did not become free within the wait. No attempt can be granted later.

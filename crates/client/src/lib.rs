@@ -95,6 +95,9 @@
 //! * [`Error::Refused`] and [`Error::WaitOver`] are definite rejections. No earlier attempt of the
 //!   same request can take effect any more.
 //!
+//! A newer server can add errors. They become [`Fault::Unknown`](types::Fault::Unknown) or
+//! [`Refusal::Unknown`](types::Refusal::Unknown), and [`Error::reason`] is the server's reason.
+//!
 //! # Cluster identity
 //!
 //! There is no mutual exclusion between two clusters. So a client uses only one cluster:
@@ -171,7 +174,7 @@ pub mod types {
         AccessRefusal, Address, BadField, ClaimAnswer, ClusterId, EndReason, Fault, FencingToken,
         GrantProof, HeldBy, Holder, LeaseInLockDelay, LeaseKind, LeaseTtl, LimitReached, Note,
         PrincipalName, Refusal, RequestId, ResourceName, Revision, SlotCount, SlotMap, Standing,
-        StoreRefusal, WatchRefusal, with_causes,
+        StoreRefusal, UnknownError, WatchRefusal, with_causes,
     };
 }
 

@@ -109,6 +109,8 @@ table! {
             why: String,
         } => "STORAGE", Internal, UNAVAILABLE, MAYBE_APPLIED, NEVER;
     }
+    /// A fault that a newer server has added. Clients retry it.
+    else Unknown
 }
 
 fn hint(leader: &Option<Address>) -> String {

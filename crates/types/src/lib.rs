@@ -29,6 +29,7 @@ mod store_requests;
 mod table;
 mod terms;
 mod text;
+mod unknown_error;
 
 pub use bad_field::{BadField, within};
 pub use caller::{Caller, ConnectionTag, Source};
@@ -55,3 +56,4 @@ pub use store_requests::{
 pub use table::{Codes, GrpcStatus, Metadata, MetadataLookup, exit_code};
 pub use terms::{ClaimOptions, LeaseInLockDelay, LeaseKind, SlotCount};
 pub use text::{check_text, from_hex};
+pub use unknown_error::UnknownError;

@@ -215,6 +215,9 @@ table! {
         Exhausted
             => "EXHAUSTED", ResourceExhausted, OTHER, NOT_APPLIED, NEVER;
     }
+    /// A refusal that a newer node or store has added. Clients do not retry it. Unless its
+    /// metadata has `applied` = `no`, the request may have taken effect.
+    else Unknown
 }
 
 fn advice_for(asked: &ResourceName) -> String {

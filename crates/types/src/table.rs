@@ -19,12 +19,14 @@ pub struct Codes {
     pub retry_after_ms: Option<u64>,
 }
 
-/// The gRPC statuses in use, with their numbers on the wire.
+/// The gRPC statuses of errors, with their numbers on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "gRPC defines them")]
 pub enum GrpcStatus {
+    Cancelled = 1,
     Unknown = 2,
     InvalidArgument = 3,
+    DeadlineExceeded = 4,
     NotFound = 5,
     AlreadyExists = 6,
     PermissionDenied = 7,
@@ -32,8 +34,10 @@ pub enum GrpcStatus {
     FailedPrecondition = 9,
     Aborted = 10,
     OutOfRange = 11,
+    Unimplemented = 12,
     Internal = 13,
     Unavailable = 14,
+    DataLoss = 15,
     Unauthenticated = 16,
 }
 
@@ -76,6 +80,8 @@ pub(crate) trait MetadataField: Sized {
 ///
 /// A variant's comment has two paragraphs: the meaning, and what to do. `docs/reference/errors.md`
 /// is generated from them.
+///
+/// `else Variant` after the enum adds a variant for an [`UnknownError`](crate::UnknownError).
 macro_rules! table {
     (
         $(#[$about:meta])*
@@ -86,17 +92,32 @@ macro_rules! table {
                     => $reason:literal, $status:ident, $exit:ident, $applied:ident, $retry:expr;
             )*
         }
+        $($(#[$about_unknown:meta])* else $unknown:ident)?
     ) => {
         $(#[$about])*
         #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
         #[non_exhaustive]
         pub enum $name {
             $($(#[$meta])* $variant $({ $($(#[$about_field])* $field: $type,)* })?,)*
+            $(
+                $(#[$about_unknown])*
+                #[error(transparent)]
+                $unknown(alloc::boxed::Box<$crate::UnknownError>),
+            )?
         }
 
         impl $name {
             /// The reasons of all variants.
             pub const REASONS: &[&str] = &[$($reason,)*];
+
+            /// The exit code of the variant with this reason.
+            #[doc(hidden)]
+            pub fn exit_code_of(reason: &str) -> Option<u8> {
+                match reason {
+                    $($reason => Some($crate::table::exit_code::$exit),)*
+                    _ => None,
+                }
+            }
 
             /// The machine-readable codes.
             pub const fn codes(&self) -> $crate::table::Codes {
@@ -111,6 +132,7 @@ macro_rules! table {
                             retry_after_ms: $retry,
                         }
                     })*
+                    $(Self::$unknown(error) => error.codes,)?
                 }
             }
 
@@ -119,7 +141,7 @@ macro_rules! table {
                 self.codes().reason
             }
 
-            /// The fields as text.
+            /// The fields as text. Empty for an unknown error, which keeps its own metadata.
             #[doc(hidden)]
             pub fn metadata(&self) -> $crate::table::Metadata {
                 let mut metadata = $crate::table::Metadata::new();
@@ -129,6 +151,7 @@ macro_rules! table {
                             $field, stringify!($field), &mut metadata,
                         );)*)?
                     })*
+                    $(Self::$unknown(_) => {})?
                 }
                 metadata
             }

@@ -10,7 +10,7 @@ use leasehold_api::{
     renew_from_wire,
 };
 use leasehold_client::fuzz::{Command, NodeMessage, Reply, node_message, request};
-use leasehold_types::{Caller, ClaimAnswer, Standing};
+use leasehold_types::{Caller, ClaimAnswer, Fault, Refusal, Standing};
 
 use crate::lease_requests::read;
 
@@ -134,10 +134,20 @@ fn check_failure(raw: &Failure) {
 /// Checks that the error survives a round trip through a stream and through a gRPC status.
 fn check_problem_round_trip(problem: &Problem) {
     let wire: pb::Failure = Failure::from(problem).into();
-    assert_eq!(Failure::from(wire).problem(), *problem);
     let status = Failure::from(problem).into_status();
     assert_eq!(status.code(), problem.code());
-    assert_eq!(Problem::from(&status), *problem);
+    for back in [Failure::from(wire).problem(), Problem::from(&status)] {
+        match problem {
+            // Each trip adds the reason to the text of an unknown error.
+            Problem::Refusal(Refusal::Unknown(_)) | Problem::Fault(Fault::Unknown(_)) => {
+                assert_eq!(
+                    (back.reason(), back.metadata()),
+                    (problem.reason(), problem.metadata())
+                );
+            }
+            _ => assert_eq!(back, *problem),
+        }
+    }
 }
 
 /// Whether the response says that the claim is held.

@@ -9,7 +9,7 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
-use leasehold_api::{kind_from_wire, pb::lease::v1 as pb, std_from_duration};
+use leasehold_api::{kind_from_response, pb::lease::v1 as pb, std_from_duration};
 use leasehold_types::{BadField, FencingToken, Holder, LeaseKind, Note, ResourceName, Revision};
 use tonic::Streaming;
 
@@ -93,7 +93,7 @@ pub enum WatchEventKind {
 }
 
 /// The events of all claims on resources whose names start with a prefix, in order of revision,
-/// each exactly once.
+/// each exactly once. The watch skips events of a kind that a newer server has added.
 ///
 /// If the connection breaks, the watch continues on any node after the last delivered event. It
 /// retries without limit. It ends with an error if the cluster no longer keeps the next events, or
@@ -225,10 +225,12 @@ impl Cursor {
     async fn next(&mut self) -> Result<WatchEvent, Error> {
         loop {
             for raw in self.events.by_ref() {
-                let event = event(raw).map_err(unreadable)?;
-                if self.after.is_none_or(|after| event.revision > after) {
-                    self.after = Some(event.revision);
-                    return Ok(event);
+                let revision = Some(Revision(raw.revision));
+                if revision > self.after {
+                    self.after = revision;
+                    if let Some(event) = event(raw).map_err(unreadable)? {
+                        return Ok(event);
+                    }
                 }
             }
             self.after = self.after.max(Some(self.covered));
@@ -274,7 +276,8 @@ fn closed() -> Error {
     outcome_unknown("the node closed the watch").into()
 }
 
-fn event(raw: pb::Event) -> Result<WatchEvent, BadField> {
+/// Converts an event. `None` if a newer server has added its kind.
+fn event(raw: pb::Event) -> Result<Option<WatchEvent>, BadField> {
     let pb::Event { revision, kind, resource, holder, token, ttl, claim, .. } = raw;
     let token = FencingToken::new(token);
     let held = || token.ok_or_else(|| BadField::new("token", "0", "1 or more"));
@@ -282,7 +285,8 @@ fn event(raw: pb::Event) -> Result<WatchEvent, BadField> {
         Some(ttl) => std_from_duration("ttl", ttl),
         None => Err(BadField::new("ttl", "nothing", "a duration")),
     };
-    let kind = match pb::EventKind::try_from(kind).unwrap_or_default() {
+    let Ok(known) = pb::EventKind::try_from(kind) else { return Ok(None) };
+    let kind = match known {
         pb::EventKind::Granted => WatchEventKind::Granted { token: held()?, ttl: ttl()? },
         pb::EventKind::Revoked => WatchEventKind::Revoked { token: held()? },
         pb::EventKind::Queued => WatchEventKind::Queued { ttl: ttl()? },
@@ -295,16 +299,16 @@ fn event(raw: pb::Event) -> Result<WatchEvent, BadField> {
             return Err(BadField::new("kind", kind.to_string(), "a known kind of event"));
         }
     };
-    Ok(WatchEvent {
+    Ok(Some(WatchEvent {
         revision: Revision(revision),
         kind,
         resource: ResourceName::new(&resource)?,
         holder: Holder::new(&holder)?,
         claim,
-        lease_kind: kind_from_wire(raw.lease_kind, raw.slots)?,
+        lease_kind: kind_from_response(raw.lease_kind, raw.slots)?,
         slot: raw.slot,
         note: Note::new(&raw.note)?,
         time_ms: raw.time_ms,
         is_forced: raw.is_forced,
-    })
+    }))
 }

@@ -3,10 +3,10 @@
 use super::support::fake_lease::FakeCluster;
 use super::support::{client, ms, within};
 use crate::{Client, ClientConfig, Error, WatchEventKind};
-use leasehold_api::Problem;
 use leasehold_api::pb::lease::v1 as pb;
+use leasehold_api::{Failure, Problem};
 use leasehold_types::{Revision, WatchRefusal};
-use tonic::Status;
+use tonic::{Code, Status};
 
 fn event(revision: u64) -> pb::Event {
     pb::Event {
@@ -228,4 +228,45 @@ async fn an_event_keeps_its_details_and_a_malformed_event_is_not_skipped() {
     let it = within(watch.next()).await.unwrap().unwrap();
     assert_eq!((it.claim, it.slot, it.time_ms, it.is_forced), (1, Some(3), 4, true));
     within(watch.next()).await.unwrap().unwrap_err();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_skips_unknown_events_and_resumes_after_them() {
+    let (cluster, config) = FakeCluster::in_memory(&Default::default());
+    let new_event = |revision| pb::Event { revision, kind: 99, ..Default::default() };
+    let events = vec![new_event(11), pb::Event { lease_kind: 99, ..event(12) }, new_event(13)];
+    cluster.next_watch(vec![Ok(pb::WatchResponse { events, revision: 13 })]);
+    cluster.next_watch(vec![message(&[14], 14)]);
+    let mut watch = Client::new(config).unwrap().watch("", None).await.unwrap();
+    for revision in [12, 14] {
+        assert_eq!(within(watch.next()).await.unwrap().unwrap().revision, Revision(revision));
+    }
+    assert_eq!(requested_revisions(&cluster), [None, Some(13)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lease_of_an_unknown_kind_is_listed_but_is_not_the_leader() {
+    let (cluster, config) = FakeCluster::in_memory(&Default::default());
+    let lease = pb::Lease { resource: "r".into(), kind: 99, ..super::shards::member(5, 1) };
+    cluster.set_listed(vec![lease]);
+    cluster.next_watch(vec![message(&[], 1)]);
+    let client = Client::new(config).unwrap();
+    assert!(within(client.list("")).await.unwrap().resources[0].lease.is_some());
+    assert_eq!(within(client.observe("r").next()).await, Ok(None));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unknown_fault_is_retried_after_its_delay_and_an_unknown_refusal_is_reported() {
+    let (cluster, config) = FakeCluster::in_memory(&Default::default());
+    let delay = ms(3_000);
+    for (reason, retry_after) in [("BUSY", Some(delay)), ("NOVA", None)] {
+        let (reason, message) = (reason.into(), "a new error".into());
+        let (code, metadata) = (Code::Aborted, [("applied".into(), "no".into())].into());
+        let failure = Failure { code, reason, message, metadata, retry_after };
+        cluster.next_watch(vec![Err(failure.into_status())]);
+    }
+    let began = tokio::time::Instant::now();
+    let error = Client::new(config).unwrap().watch("", None).await.unwrap_err();
+    assert_eq!((error.reason(), error.is_outage(), cluster.watched().len()), ("NOVA", false, 2));
+    assert!(began.elapsed() >= delay);
 }

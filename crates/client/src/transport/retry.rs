@@ -142,7 +142,8 @@ impl Retrier {
                 // Follow redirects only if the cluster id is known, because the target could belong
                 // to another cluster.
                 route.on_fault(&fault, own.is_some());
-                let again = runtime.now() + backoff.pause(&**random);
+                let requested = requested_pause(&fault).min(*request_timeout);
+                let again = runtime.now() + backoff.pause(&**random).max(requested);
                 // Reserve time for the response to the last attempt, because a timeout would turn
                 // "not applied" into an unknown outcome.
                 let reserve = match unknown.is_none() && open.is_empty() {
@@ -203,6 +204,12 @@ impl Retrier {
         }
         answers.into_iter().flatten().flatten().collect()
     }
+}
+
+/// The pause that a newer server has asked for. The backoff alone suits all known faults.
+fn requested_pause(fault: &Fault) -> Duration {
+    let Fault::Unknown(error) = fault else { return Duration::ZERO };
+    Duration::from_millis(error.codes.retry_after_ms.unwrap_or(0))
 }
 
 /// An attempt in flight.

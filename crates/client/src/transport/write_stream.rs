@@ -117,7 +117,9 @@ impl State {
         let mut answer = match result {
             Some(Answer::Written(written)) => Ok(written),
             Some(Answer::Failed(failure)) => Err(Failure::from(failure).problem().into()),
-            None => Err(outcome_unknown("the response to a write is empty").into()),
+            // A newer store can add messages.
+            None if !self.waiting.contains_key(&attempt) => return,
+            None => Err(outcome_unknown("the response to a write is of an unknown kind").into()),
         };
         match &answer {
             Ok(_) | Err(Error::Store(_)) => self.is_authenticated = true,
@@ -137,5 +139,20 @@ impl State {
             // Fails only if the attempt was cancelled.
             let _ = reply.send(answer);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unknown_message_is_ignored_unless_it_answers_a_write() {
+        let (mut state, (reply, mut answer)) = (State::default(), oneshot::channel());
+        state.waiting.insert(1, reply);
+        state.deliver(pb::WriteStreamResponse { attempt: 0, result: None });
+        assert!(!state.is_retired && answer.try_recv().is_err());
+        state.deliver(pb::WriteStreamResponse { attempt: 1, result: None });
+        assert_eq!(answer.try_recv().unwrap().unwrap_err().reason(), "OUTCOME_UNKNOWN");
     }
 }

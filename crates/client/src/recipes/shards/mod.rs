@@ -184,9 +184,10 @@ impl ShardsBuilder {
             | Error::Refused(
                 Refusal::TooManyClaims { .. }
                 | Refusal::TooManyWaiters { .. }
-                | Refusal::TooManyNotes { .. }
-                | Refusal::Ended { .. },
+                | Refusal::TooManyNotes { .. },
             ) => self.log_retry(&error),
+            // Compare the reason, because a newer server can add values of `why`.
+            _ if error.reason() == "ENDED" => self.log_retry(&error),
             _ => return Err(error),
         }
         self.client().config().runtime.sleep(RETRY_PAUSE).await;
