@@ -292,6 +292,18 @@ pub fn unreadable(bad: BadField) -> Fault {
     outcome_unknown(format!("the response is not valid: {bad}"))
 }
 
+/// Converts an error on an open stream. A stream presents its bearer token only when it opens, and
+/// the token may have been rotated since. So a refused token becomes a fault, and the retry on a
+/// new stream decides.
+pub(crate) fn on_open_stream(error: impl Into<Error>) -> Error {
+    match error.into() {
+        Error::Denied(refusal @ AccessRefusal::NotAuthenticated { .. }) => {
+            Fault::Unreachable { why: refusal.to_string() }.into()
+        }
+        other => other,
+    }
+}
+
 /// The error for a request whose background task has exited.
 pub(crate) fn shutdown_error() -> Error {
     outcome_unknown("the client's runtime was shut down").into()

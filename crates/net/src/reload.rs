@@ -1,18 +1,22 @@
 //! Hot reloading of files.
 
+use std::convert::Infallible;
 use std::error::Error;
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use std::{fs, io, thread};
 
 use leasehold_types::with_causes;
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
 /// How often the files are read.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Asks the thread to read the files now. The thread drops the sender when it has finished.
+type ReloadRequest = oneshot::Sender<Infallible>;
 
 /// A value parsed from files. A background thread polls the files every second. If they changed, it
 /// replaces the value. If the new files are not valid, it logs an error and keeps the old value.
@@ -23,6 +27,8 @@ pub struct Reloadable<T> {
     first_file: Arc<str>,
     /// Why the latest reload failed or was postponed.
     error: Arc<Mutex<Option<String>>>,
+    /// `None` for a value without files.
+    requests: Option<mpsc::Sender<ReloadRequest>>,
 }
 
 /// An error while reading or parsing files.
@@ -76,9 +82,12 @@ impl<T: Send + Sync + 'static> Reloadable<T> {
         let contents = contents_of(&files)?;
         let (sender, newest) = watch::channel(Arc::new(make(&files, &contents)?));
         let first_file = files.first().map(|file| file.display().to_string()).unwrap_or_default();
-        let this = Self { first_file: first_file.into(), ..newest.into() };
+        let (requests, received) = mpsc::channel();
+        let this =
+            Self { first_file: first_file.into(), requests: Some(requests), ..newest.into() };
         let error = this.error.clone();
-        let follow = move || poll_files(&files, contents, &make, &guard, &sender, &error);
+        let follow =
+            move || poll_files(&files, contents, &make, &guard, &sender, &error, &received);
         thread::Builder::new().name("changed files".to_owned()).spawn(follow)?;
         Ok(this)
     }
@@ -86,6 +95,17 @@ impl<T: Send + Sync + 'static> Reloadable<T> {
     /// The most recent successfully loaded value.
     pub fn get(&self) -> Arc<T> {
         self.newest.borrow().clone()
+    }
+
+    /// Reads the files now, and returns the most recent valid value. Waits for at most a second,
+    /// because the disk may hang. Cancel safe.
+    pub(crate) async fn reload(&self) -> Arc<T> {
+        let (request, done) = oneshot::channel();
+        if self.requests.as_ref().is_some_and(|requests| requests.send(request).is_ok()) {
+            // After a timeout, the old value stays in use.
+            let _ = tokio::time::timeout(POLL_INTERVAL, done).await;
+        }
+        self.get()
     }
 
     /// The path of the first file, and the error if the latest reload failed or was postponed.
@@ -104,7 +124,7 @@ impl<T: Send + Sync + 'static> Reloadable<T> {
 /// For a simulator, which has no files and sends the values itself.
 impl<T> From<watch::Receiver<Arc<T>>> for Reloadable<T> {
     fn from(newest: watch::Receiver<Arc<T>>) -> Self {
-        Self { newest, first_file: Arc::default(), error: Arc::default() }
+        Self { newest, first_file: Arc::default(), error: Arc::default(), requests: None }
     }
 }
 
@@ -112,7 +132,7 @@ impl<T> From<watch::Receiver<Arc<T>>> for Reloadable<T> {
 impl<T> Clone for Reloadable<T> {
     fn clone(&self) -> Self {
         let (first_file, error) = (self.first_file.clone(), self.error.clone());
-        Self { newest: self.newest.clone(), first_file, error }
+        Self { newest: self.newest.clone(), first_file, error, requests: self.requests.clone() }
     }
 }
 
@@ -148,16 +168,21 @@ fn poll_files<T>(
     guard: &impl Fn(&[Vec<u8>], &[Vec<u8>]) -> Result<(), String>,
     newest: &watch::Sender<Arc<T>>,
     last_error: &Mutex<Option<String>>,
+    requests: &mpsc::Receiver<ReloadRequest>,
 ) {
     let (mut handled, mut waits) = (Ok(used.clone()), false);
     let mut seen = handled.clone();
-    while !newest.is_closed() {
-        thread::sleep(POLL_INTERVAL);
+    loop {
+        // The requests are dropped at the end of this iteration.
+        let asked: Vec<_> = match requests.recv_timeout(POLL_INTERVAL) {
+            Ok(first) => [first].into_iter().chain(requests.try_iter()).collect(),
+            Err(mpsc::RecvTimeoutError::Timeout) => Vec::new(),
+            Err(mpsc::RecvTimeoutError::Disconnected) => return,
+        };
         let now = contents_of(files).map_err(|error| with_causes(&error));
-        // Reload only after two polls see the same contents, because files are often replaced one
-        // after another.
-        if now != seen {
-            seen = now;
+        // Without a request, reload only after two polls see the same contents, because files are
+        // often replaced one after another.
+        if std::mem::replace(&mut seen, now) != seen && asked.is_empty() {
             continue;
         }
         let refusal = || guard(&used, seen.as_ref().ok()?).err();

@@ -9,12 +9,13 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
+use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
 use leasehold_api::{kind_from_response, pb::lease::v1 as pb, std_from_duration};
 use leasehold_types::{BadField, FencingToken, Holder, LeaseKind, Note, ResourceName, Revision};
 use tonic::Streaming;
 
 use crate::config::CheckedConfig;
-use crate::error::{Error, outcome_unknown, unreadable};
+use crate::error::{Error, on_open_stream, outcome_unknown, unreadable};
 use crate::lease::client::Client;
 use crate::transport::backoff::{Backoff, MAX_DELAY};
 use crate::transport::identity::Purpose;
@@ -120,7 +121,7 @@ impl Watch {
     /// # Errors
     /// * [`Error::Watch`] if the cluster no longer retains the next events. Call [`Client::list`],
     ///   and watch again from its revision.
-    /// * [`Error::Denied`] if the client's access was revoked.
+    /// * [`Error::Denied`] if the client has lost its permission, or has no valid bearer token.
     /// * [`Error::Fault`] if another cluster has replaced this one, or an event is malformed. An
     ///   outage is not an error: the watch reconnects.
     pub async fn next(&mut self) -> Option<Result<WatchEvent, Error>> {
@@ -210,9 +211,12 @@ impl Cursor {
         let request = pb::WatchRequest { after_revision, ..request.clone() };
         // Waits for the first message too, because a node can accept the stream and then refuse the
         // watch.
-        let call = client.ask(Purpose::Read, request.clone(), |mut to, it| async move {
-            let mut messages = to.watch(it).await?.into_inner();
-            Ok(tonic::Response::new((messages.message().await?, messages)))
+        let call = client.call(Purpose::Read, |channel| {
+            let (mut node, request) = (LeaseServiceClient::new(channel), request.clone());
+            async move {
+                let mut messages = node.watch(request).await?.into_inner();
+                Ok((messages.message().await.map_err(on_open_stream)?, messages))
+            }
         });
         let (first, messages) = call.await?;
         let first = first.ok_or_else(closed)?;
@@ -241,7 +245,7 @@ impl Cursor {
                     (self.events, self.covered) = (events.into_iter(), Revision(revision));
                 }
                 Ok(None) => self.resume(closed()).await?,
-                Err(status) => self.resume(status.into()).await?,
+                Err(status) => self.resume(on_open_stream(status)).await?,
             }
         }
     }

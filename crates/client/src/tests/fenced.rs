@@ -181,16 +181,15 @@ async fn writes_in_flight_on_a_broken_stream_are_not_reported_as_refused() {
 }
 
 #[tokio::test]
-async fn a_rotated_bearer_token_is_sent_on_a_new_stream() {
+async fn a_write_is_retried_on_a_new_stream_if_the_bearer_token_of_its_stream_was_removed() {
     let Fixture { store, client, guard, .. } = fixture().await;
-    let fenced = client.fenced(&guard);
-    within(fenced.append("k", "a")).await.unwrap();
-    store.inject_faults([WriteFault::NotAuthenticated]);
-    within(fenced.append("k", "b")).await.unwrap();
-    assert!(store.streams() > 1);
-    store.inject_faults([WriteFault::NotAuthenticated; 2]);
-    assert!(matches!(within(fenced.append("k", "c")).await, Err(Error::Denied(_))));
-    assert_eq!(store.value(), "ab");
+    // Without a sequence number, a write is retried only if it was definitely not applied.
+    let fenced = client.fenced_by(&guard.grant()).unwrap();
+    for fault in [WriteFault::NotAuthenticated, WriteFault::StreamNotAuthenticated] {
+        store.inject_faults([fault]);
+        within(fenced.append("k", "a")).await.unwrap();
+    }
+    assert_eq!((store.value(), store.streams()), ("aa".into(), 3));
 }
 
 #[tokio::test]

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::{Problem, duration_from_std};
-use leasehold_types::{AccessRefusal, LimitReached, Refusal, ResourceName, WatchRefusal};
+use leasehold_types::{LimitReached, Refusal, ResourceName, WatchRefusal};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::support::fake_lease::FakeCluster;
@@ -83,13 +83,12 @@ async fn the_share_follows_each_event_and_each_new_listing() {
     let (cluster, _shards) = (&fixture.cluster, fixture.worker(12).start().unwrap());
     assert_eq!(fixture.share().await, 12);
     let compacted = Problem::from(WatchRefusal::NotRetained { asked: 7, oldest: 9 });
-    let rotated = Problem::from(AccessRefusal::NotAuthenticated { why: "rotated".into() });
-    for (end, workers) in [(&compacted, 3), (&rotated, 2), (&compacted, 1)] {
+    for workers in [3, 2, 1] {
         let empty = || Ok(pb::WatchResponse { events: vec![], revision: 7 });
         cluster.set_listed((1..=workers).map(|token| member(token, 12)).collect());
-        cluster.next_watch(vec![empty(), Err(end.clone().into())]);
+        cluster.next_watch(vec![empty(), Err(compacted.clone().into())]);
         cluster.next_watch(vec![empty()]);
-        assert_eq!(fixture.share().await as u64, 12 / workers, "{end}");
+        assert_eq!(fixture.share().await as u64, 12 / workers);
     }
     for request in cluster.watched() {
         assert_eq!((request.prefix.as_str(), request.after_revision), ("orders/workers/", Some(7)));

@@ -5,7 +5,7 @@ use super::support::{client, ms, within};
 use crate::{Client, ClientConfig, Error, WatchEventKind};
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::{Failure, Problem};
-use leasehold_types::{Revision, WatchRefusal};
+use leasehold_types::{AccessRefusal, Revision, WatchRefusal};
 use tonic::{Code, Status};
 
 fn event(revision: u64) -> pb::Event {
@@ -269,4 +269,17 @@ async fn an_unknown_fault_is_retried_after_its_delay_and_an_unknown_refusal_is_r
     let error = Client::new(config).unwrap().watch("", None).await.unwrap_err();
     assert_eq!((error.reason(), error.is_outage(), cluster.watched().len()), ("NOVA", false, 2));
     assert!(began.elapsed() >= delay);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_resumes_on_a_new_stream_if_the_bearer_token_of_its_stream_was_removed() {
+    let (cluster, config) = FakeCluster::in_memory(&Default::default());
+    let removed =
+        || Err(Problem::from(AccessRefusal::NotAuthenticated { why: "old".into() }).into());
+    cluster.next_watch(vec![message(&[], 10), removed()]);
+    cluster.next_watch(vec![removed()]);
+    cluster.next_watch(vec![message(&[11], 11)]);
+    let mut watch = Client::new(config).unwrap().watch("", None).await.unwrap();
+    assert_eq!(within(watch.next()).await.unwrap().unwrap().revision, Revision(11));
+    assert_eq!(requested_revisions(&cluster), [None, Some(10), Some(10)]);
 }

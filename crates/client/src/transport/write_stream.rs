@@ -10,12 +10,12 @@ use leasehold_api::pb::store::v1 as pb;
 use leasehold_api::pb::store::v1::store_service_client::StoreServiceClient;
 use leasehold_api::pb::store::v1::write_stream_response::Result as Answer;
 use leasehold_net::{Channel, Runtime};
-use leasehold_types::{AccessRefusal, Fault};
+use leasehold_types::AccessRefusal;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
-use crate::error::{Error, outcome_unknown, shutdown_error};
+use crate::error::{Error, on_open_stream, outcome_unknown, shutdown_error};
 
 pub(crate) type WriteOutcome = Result<pb::WriteResponse, Error>;
 
@@ -32,8 +32,6 @@ pub(crate) struct WriteStream {
 struct State {
     last_attempt: u64,
     waiting: BTreeMap<u64, oneshot::Sender<WriteOutcome>>,
-    /// Whether the store has accepted the credentials of this stream.
-    is_authenticated: bool,
     /// Whether the stream is retired, so that new attempts must open another.
     is_retired: bool,
     /// The error returned for all further writes, once the stream has ended.
@@ -103,9 +101,13 @@ async fn read_responses(
         match answers.message().await {
             Ok(Some(answer)) => state.lock().deliver(answer),
             Ok(None) => return outcome_unknown("the store closed the stream").into(),
-            // Even if the stream ends with a refusal, earlier writes may have been applied.
             Err(status) => match Error::from(status) {
+                // The store answers all writes that it has read before it refuses the stream's token.
+                refusal @ Error::Denied(AccessRefusal::NotAuthenticated { .. }) => {
+                    return on_open_stream(refusal);
+                }
                 Error::Fault(fault) if !fault.surely_not_applied() => return fault.into(),
+                // Even if the stream ends with a refusal, earlier writes may have been applied.
                 other => return outcome_unknown(format!("the stream has ended: {other}")).into(),
             },
         }
@@ -114,27 +116,15 @@ async fn read_responses(
 
 impl State {
     fn deliver(&mut self, pb::WriteStreamResponse { attempt, result }: pb::WriteStreamResponse) {
-        let mut answer = match result {
+        let answer = match result {
             Some(Answer::Written(written)) => Ok(written),
-            Some(Answer::Failed(failure)) => Err(Failure::from(failure).problem().into()),
+            Some(Answer::Failed(failure)) => Err(on_open_stream(Failure::from(failure).problem())),
             // A newer store can add messages.
             None if !self.waiting.contains_key(&attempt) => return,
             None => Err(outcome_unknown("the response to a write is of an unknown kind").into()),
         };
-        match &answer {
-            Ok(_) | Err(Error::Store(_)) => self.is_authenticated = true,
-            // The store may now fail all later writes of this stream.
-            Err(Error::Fault(_)) => self.is_retired = true,
-            // A stream presents the bearer token only when it opens. The token may have been
-            // rotated since then, so the write is retried on a new stream.
-            Err(Error::Denied(refusal @ AccessRefusal::NotAuthenticated { .. })) => {
-                self.is_retired = true;
-                if self.is_authenticated {
-                    answer = Err(Fault::Unreachable { why: refusal.to_string() }.into());
-                }
-            }
-            Err(_) => {}
-        }
+        // After a fault, the store may fail all later writes of this stream.
+        self.is_retired |= matches!(answer, Err(Error::Fault(_)));
         if let Some(reply) = self.waiting.remove(&attempt) {
             // Fails only if the attempt was cancelled.
             let _ = reply.send(answer);

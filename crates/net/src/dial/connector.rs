@@ -12,12 +12,13 @@ use hyper_util::rt::TokioIo;
 use leasehold_types::{Address, ClusterId};
 use tokio::task::JoinSet;
 use tonic::body::Body;
-use tonic::codegen::http::{HeaderValue, Uri, header};
+use tonic::codegen::http::{HeaderValue, Uri};
 use tonic::codegen::{Service, StdError, http};
 use tonic::transport::Endpoint;
 use tower::ServiceExt;
 use tower::util::{BoxCloneSyncService, BoxService};
 
+use crate::dial::bearer::{self, with_bearer};
 use crate::dial::names;
 use crate::dial::tcp::Dialer;
 use crate::reload::{LoadError, Reloadable};
@@ -188,7 +189,8 @@ fn prepare_dialer(endpoint: Endpoint, tls: Option<TlsClient>) -> (Endpoint, Dial
 }
 
 /// Connects over TLS. Certificates and bearer tokens are reloaded when their files change. New
-/// connections use the new certificates, and new requests use the new token.
+/// connections use the new certificates, and new requests use the new token. If a server refuses
+/// the token, the file is read at once, and the clients retry with a token that has changed.
 #[derive(Clone, Debug)]
 pub struct TlsConnector {
     tls: TlsClient,
@@ -202,14 +204,7 @@ impl TlsConnector {
     /// [`LoadError`] if a file is unreadable or malformed, the CA is missing, or only one of
     /// certificate and key is given.
     pub fn load(files: &TlsFiles, bearer: Option<PathBuf>) -> Result<Self, LoadError> {
-        let header = |contents: &[Vec<u8>]| {
-            let value = [b"Bearer ", contents[0].trim_ascii()].concat();
-            HeaderValue::from_bytes(&value).map(|mut value| {
-                value.set_sensitive(true);
-                value
-            })
-        };
-        let bearer = bearer.map(|file| Reloadable::load(vec![file], header)).transpose()?;
+        let bearer = bearer.map(bearer::load).transpose()?;
         Ok(Self { tls: TlsClient::load(files)?, bearer })
     }
 
@@ -232,11 +227,10 @@ impl TlsConnector {
     }
 
     fn channel(&self, tonic: tonic::transport::Channel) -> Channel {
-        let Some(bearer) = self.bearer.clone() else { return channel(tonic) };
-        channel(tonic.map_request(move |mut request: http::Request<Body>| {
-            request.headers_mut().insert(header::AUTHORIZATION, (*bearer.get()).clone());
-            request
-        }))
+        match self.bearer.clone() {
+            Some(bearer) => with_bearer(channel(tonic), bearer),
+            None => channel(tonic),
+        }
     }
 }
 

@@ -1,5 +1,6 @@
 //! Opens connections: resolves a host name, and dials its addresses.
 
+mod bearer;
 pub(crate) mod connector;
 pub(crate) mod names;
 mod tcp;

@@ -143,8 +143,7 @@ impl Membership<'_> {
                 () = runtime.sleep_until_some(group.next_change(now)) => continue,
             };
             match event {
-                // Retry with a new request, because the bearer token may have been rotated.
-                None | Some(Err(Error::Denied(_))) => return Ok(()),
+                None => return Ok(()),
                 Some(event) => group.apply(event?, runtime.now()),
             }
         }

@@ -39,6 +39,8 @@ pub enum WriteFault {
     AnsweredWithNext,
     /// The write is refused, because the bearer token of its stream is no longer accepted.
     NotAuthenticated,
+    /// The write is not applied, and the stream ends because its bearer token was removed.
+    StreamNotAuthenticated,
 }
 
 impl WriteFault {
@@ -49,6 +51,7 @@ impl WriteFault {
                 | Self::NotApplied
                 | Self::NotAppliedThenOvertaken
                 | Self::NotAuthenticated
+                | Self::StreamNotAuthenticated
         )
     }
 
@@ -257,6 +260,10 @@ impl StoreService for FakeStore {
                     Some(WriteFault::AppliedThenStreamBreaks) => return,
                     Some(WriteFault::AppliedThenShutdown) => {
                         return drop(sender.send(Err(Problem::from(Fault::ShuttingDown).into())));
+                    }
+                    Some(WriteFault::StreamNotAuthenticated) => {
+                        let refusal = AccessRefusal::NotAuthenticated { why: "removed".into() };
+                        return drop(sender.send(Err(Problem::from(refusal).into())));
                     }
                     Some(WriteFault::AnsweredWithNext) => {}
                     _ => unsent.drain(..).for_each(|answer| _ = sender.send(Ok(answer))),

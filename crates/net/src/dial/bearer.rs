@@ -1,0 +1,91 @@
+//! Sends a bearer token with each call, and follows its rotation.
+//!
+//! A server authenticates a call before it does anything else. If it refuses the token, the channel
+//! reads the token's file again. If the token has changed, the call fails like a connection
+//! attempt, which every caller may retry. So callers see `UNAUTHENTICATED` at the start of a call
+//! only if the server refuses the current token.
+//!
+//! A stream presents its token only when it opens. If a server ends it because that token was
+//! removed, the caller must open a new stream.
+
+use std::path::PathBuf;
+
+use tonic::body::Body;
+use tonic::codegen::http::{HeaderValue, Request, Response, header};
+use tonic::{Code, ConnectError, Status};
+use tower::ServiceExt;
+
+use crate::dial::connector::{Channel, ChannelError};
+use crate::reload::{LoadError, Reloadable};
+
+/// The source is a [`ConnectError`], because that type tells callers that the call had no effect.
+#[derive(Debug, thiserror::Error)]
+#[error("the server refused the bearer token")]
+struct TokenReplaced(#[source] ConnectError);
+
+/// Reads a token, and returns its `Authorization` header.
+pub(super) fn load(file: PathBuf) -> Result<Reloadable<HeaderValue>, LoadError> {
+    Reloadable::load(vec![file], |contents: &[Vec<u8>]| {
+        let value = [b"Bearer ", contents[0].trim_ascii()].concat();
+        HeaderValue::from_bytes(&value).map(|mut value| {
+            value.set_sensitive(true);
+            value
+        })
+    })
+}
+
+/// Adds the current token to every call on this channel.
+pub(super) fn with_bearer(inner: Channel, bearer: Reloadable<HeaderValue>) -> Channel {
+    Channel::new(tower::service_fn(move |mut request: Request<Body>| {
+        let (presented, bearer) = (bearer.get(), bearer.clone());
+        request.headers_mut().insert(header::AUTHORIZATION, (*presented).clone());
+        let response = inner.clone().oneshot(request);
+        async move {
+            let response = response.await?;
+            if is_unauthenticated(&response) && bearer.reload().await != presented {
+                let cause = ConnectError("its file now has a new one; retry".into());
+                return Err(ChannelError::new(TokenReplaced(cause)));
+            }
+            Ok(response)
+        }
+    }))
+}
+
+fn is_unauthenticated(response: &Response<Body>) -> bool {
+    let status = response.headers().get(Status::GRPC_STATUS);
+    status.is_some_and(|code| Code::from_bytes(code.as_bytes()) == Code::Unauthenticated)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::error::Error;
+
+    use super::*;
+    use crate::channel;
+
+    #[tokio::test]
+    async fn a_refused_call_may_be_retried_only_if_the_file_has_another_token() {
+        let server = channel(tower::service_fn(|request: Request<Body>| async move {
+            let is_valid = request.headers()[header::AUTHORIZATION] == "Bearer new";
+            let code = if is_valid { Code::Ok } else { Code::Unauthenticated };
+            Ok::<_, ChannelError>(Status::new(code, "").into_http())
+        }));
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "old\n").unwrap();
+        let client = with_bearer(server, load(file.path().into()).unwrap());
+        let call = || client.clone().oneshot(Request::default());
+        assert!(is_unauthenticated(&call().await.unwrap()));
+
+        std::fs::write(&file, "new\n").unwrap();
+        // On a slow machine, the periodic reload can be first.
+        match call().await {
+            Ok(response) => assert!(!is_unauthenticated(&response)),
+            Err(error) => {
+                let status = Status::from_error(error.into());
+                let mut causes = std::iter::successors(status.source(), |&it| it.source());
+                assert!(causes.any(|cause| cause.is::<ConnectError>()), "{status:?}");
+            }
+        }
+        assert!(!is_unauthenticated(&call().await.unwrap()));
+    }
+}
