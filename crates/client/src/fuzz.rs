@@ -25,7 +25,9 @@ pub enum NodeMessage {
 pub fn node_message(response: pb::SessionResponse) -> Result<NodeMessage, BadField> {
     Ok(match wire::node_message(response)? {
         wire::NodeMessage::Answered(attempt, answer) => NodeMessage::Answered(attempt, answer),
-        wire::NodeMessage::Pushed(request, _) => NodeMessage::Pushed(request),
+        wire::NodeMessage::Pushed(request, _) | wire::NodeMessage::Disconnected(request) => {
+            NodeMessage::Pushed(request)
+        }
         wire::NodeMessage::Welcome(wire::Welcome { leader_id, request_memory, .. }) => {
             NodeMessage::Welcome { leader_id, request_memory }
         }

@@ -42,6 +42,8 @@ pub struct Claims {
     by_request: BTreeMap<RequestId, ClaimKey>,
     sends: BTreeSet<(Duration, ClaimKey)>,
     ticks: BTreeSet<(Duration, ClaimKey)>,
+    /// The acquires that have no response on the current stream since the last switch.
+    unmoved: BTreeSet<ClaimKey>,
     attempts: Attempts<Attempt>,
     timeouts: Timeouts,
     heard_at: Duration,
@@ -82,6 +84,7 @@ impl Claims {
             by_request: BTreeMap::new(),
             sends: BTreeSet::new(),
             ticks: BTreeSet::new(),
+            unmoved: BTreeSet::new(),
             attempts: Attempts::default(),
             timeouts: Timeouts::default(),
             heard_at: Duration::ZERO,
@@ -199,7 +202,14 @@ impl Claims {
     /// Handles the move to another stream. Unanswered messages are resent there, but late responses
     /// on the old stream are still accepted. Returns the numbers of the old stream's attempts.
     pub fn on_stream_switched(&mut self, now: Reading) -> Range<u64> {
+        let pending = self.entries.iter().filter(|(_, entry)| entry.claim.is_pending());
+        self.unmoved = pending.map(|(key, _)| *key).collect();
         self.end_stream(false, now)
+    }
+
+    /// Whether the cluster may know a waiting claim only through an old stream.
+    pub fn has_unmoved_waiters(&self) -> bool {
+        !self.unmoved.is_empty()
     }
 
     fn end_stream(&mut self, in_doubt: bool, now: Reading) -> Range<u64> {
@@ -222,9 +232,9 @@ impl Claims {
         self.attempts.forget(numbers);
     }
 
-    /// Renews the waiting claims after an old stream has closed. A node withdraws each waiting
-    /// claim whose latest request arrived on the closed stream. A delayed request on the old stream
-    /// may have been the latest to arrive.
+    /// Renews the waiting claims after an old stream has closed. A node marks a waiting claim as
+    /// disconnected if its latest request arrived on the closed stream. A delayed request on the old
+    /// stream may have been the latest to arrive.
     pub fn on_old_stream_closed(&mut self, now: Reading) {
         let waiting = self.entries.iter().filter(|(_, entry)| entry.claim.is_waiting());
         for key in Vec::from_iter(waiting.map(|(key, _)| *key)) {
@@ -257,6 +267,14 @@ impl Claims {
         self.record_activity(now);
         if let Some(key) = self.by_request.get(&request) {
             self.update_claim(*key, now, |claim, step| claim.on_push(grant, step));
+        }
+    }
+
+    /// Handles the pushed event that a claim is marked as disconnected.
+    pub fn on_marked_disconnected(&mut self, request: RequestId, now: Reading) {
+        self.record_activity(now);
+        if let Some(key) = self.by_request.get(&request) {
+            self.update_claim(*key, now, |claim, step| claim.on_marked_disconnected(step));
         }
     }
 
@@ -300,6 +318,8 @@ impl Claims {
             if self.by_request.get(&request) == Some(&key) {
                 if matches!(item, Item::Problem(_)) {
                     self.count_failure(key, number);
+                } else if self.attempts.current_stream_range().contains(&number) {
+                    self.unmoved.remove(&key);
                 }
                 self.update_claim(key, now, |claim, step| {
                     deliver(claim, number, answered.sent, to_send, &item, retry_after, step);
@@ -523,6 +543,9 @@ impl Claims {
                 index.extend(new.map(|at| (at, key)));
                 *known = new;
             }
+        }
+        if !entry.claim.is_pending() {
+            self.unmoved.remove(&key);
         }
         if entry.claim.to_send().is_none() {
             by_request.remove(&entry.request);

@@ -62,7 +62,7 @@ impl Connection {
         let (incoming, first) = runtime.timeout(limit, greet).await.ok_or_else(late)??;
         match read(first)? {
             NodeMessage::Welcome(welcome) => Ok((Self { address, outgoing, incoming }, welcome)),
-            NodeMessage::Answered(..) | NodeMessage::Pushed(..) => {
+            _ => {
                 let why = format!("the first message from {address} was not a welcome message");
                 Err(outcome_unknown(why).into())
             }

@@ -10,7 +10,7 @@
 //!
 //! A timeout does not close the stream, because the node may only be slow. The session dials
 //! another node, and keeps using the current stream until the new one is open. Even then it listens
-//! on the old stream for late responses.
+//! on the old stream for late responses, and keeps it open until its waiting claims have moved.
 
 use std::future::{Future, ready};
 use std::ops::Range;
@@ -256,6 +256,9 @@ impl Session {
             Event::NodeMessage(Ok(NodeMessage::Pushed(request, grant))) => {
                 self.claims.on_push(request, grant, now)
             }
+            Event::NodeMessage(Ok(NodeMessage::Disconnected(request))) => {
+                self.claims.on_marked_disconnected(request, now)
+            }
             Event::NodeMessage(Ok(NodeMessage::Welcome(welcome))) => {
                 self.claims.record_activity(now);
                 self.connections.on_welcome(&welcome, now);
@@ -300,7 +303,10 @@ impl Session {
         }
         let is_done =
             |(_, numbers): &mut OldStream| !self.claims.has_pending_attempts(numbers.clone());
-        if self.old_streams.extract_if(.., is_done).count() > 0 {
+        // Closing a stream marks the waiting claims that were last renewed on it as disconnected.
+        if !self.claims.has_unmoved_waiters()
+            && self.old_streams.extract_if(.., is_done).count() > 0
+        {
             self.claims.on_old_stream_closed(now);
         }
         if !self.claims.is_empty() {

@@ -19,6 +19,8 @@ use crate::lease::message::{Command, PushedGrant, Reply};
 pub(crate) enum NodeMessage {
     Answered(u64, Reply),
     Pushed(RequestId, Option<PushedGrant>),
+    /// The claim is marked as disconnected, so grants skip it until it is renewed.
+    Disconnected(RequestId),
     Welcome(Welcome),
 }
 
@@ -90,6 +92,9 @@ pub(crate) fn node_message(response: pb::SessionResponse) -> Result<NodeMessage,
                 true => RequestId::HIDDEN,
                 false => RequestId::from_slice(&event.request_id)?,
             };
+            if event.kind() == pb::EventKind::Disconnected {
+                return Ok(NodeMessage::Disconnected(request));
+            }
             let grant = match (&event.proof, &event.ttl) {
                 (Some(proof), Some(ttl)) => Some(PushedGrant {
                     token: FencingToken::from_wire(event.token)?,

@@ -379,6 +379,48 @@ async fn a_waiting_claim_is_renewed_after_its_old_stream_was_closed() {
 }
 
 #[tokio::test]
+async fn the_old_stream_stays_open_until_the_new_leader_has_renewed_the_waiting_claims() {
+    let (cluster, clock) = FakeCluster::start(2).await;
+    cluster.apply(&rival_acquire("r", 9, 0));
+    let client = client(vec![cluster.endpoint(1)], &clock);
+    let _waiter = tokio::spawn(client.acquire("r").wait(Duration::MAX).into_future());
+    until("the claim waits", || some_if(cluster.claims("r").len() == 2)).await;
+    // Responses arrive in order, so the old stream has no pending attempts after this.
+    within(within(client.acquire("s")).await.unwrap().release()).await.unwrap();
+    clock.advance(STEP);
+    cluster.inject_fault(2, |faults| faults.slow = true);
+    cluster.lead(2);
+    until("the renewal", || some_if(cluster.log().last().unwrap().node == 2)).await;
+    // These round trips give a closed stream the time to disappear.
+    for _ in 0..3 {
+        within(client.get("r")).await.unwrap();
+    }
+    assert_eq!(cluster.streams(1), 1);
+    cluster.inject_fault(2, |faults| faults.slow = false);
+    until("the old stream closes", || some_if(cluster.streams(1) == 0)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiter_that_is_cut_off_for_13_of_its_30_seconds_keeps_its_claim() {
+    let (cluster, client, clock) = in_memory();
+    cluster.apply(&rival_acquire("r", 9, 0));
+    let waiter = tokio::spawn(client.acquire("r").wait(Duration::MAX).into_future());
+    until("the claim waits", || some_if(cluster.claims("r").len() == 2)).await;
+    let request = cluster.claims("r")[1].request;
+    // The outage begins just before the first renewal.
+    for (seconds, is_cut_off) in [(9, false), (13, true), (30, false)] {
+        cluster.inject_fault(1, |faults| (faults.mute, faults.down) = (is_cut_off, is_cut_off));
+        for _ in 0..seconds * 50 {
+            clock.advance(STEP);
+            tokio::time::sleep(STEP).await;
+        }
+    }
+    cluster.apply(&Command::Cancel { request: RequestId::from_bytes([9; 16]), work_stopped: true });
+    advance_clock_until("the grant", &clock, ms(2), || some_if(waiter.is_finished())).await;
+    assert_eq!(waiter.await.unwrap().unwrap().request_id(), request);
+}
+
+#[tokio::test]
 async fn a_slow_node_is_used_while_no_other_stream_opens() {
     let (cluster, clock) = FakeCluster::start(1).await;
     let client = client(cluster.endpoints(), &clock);

@@ -140,6 +140,12 @@ impl Claim {
         }
     }
 
+    /// Renews the claim to clear its mark. The event can overtake the response to the Acquire.
+    pub(crate) fn on_marked_disconnected(&mut self, step: &Step<'_>) {
+        self.renew_soon(step);
+        self.must_renew_again = true;
+    }
+
     /// Handles the response to a Release or Cancel.
     pub(crate) fn on_end_response(
         &mut self,

@@ -14,6 +14,8 @@ pub enum Event {
     /// Affects the messages that are sent during this span.
     Fault(Fault, Span),
     Disconnect,
+    /// The cluster marks the waiting claims as disconnected, because an earlier stream has closed.
+    MarkWaiters,
     /// The process does not run.
     Pause(Span),
     /// The process does not run, and its timers stand still.
@@ -120,7 +122,7 @@ impl Dice {
 
     /// One step, or a few steps that chance would seldom put together.
     fn episode(&mut self) -> Vec<Step> {
-        match self.0.u8(..19) {
+        match self.0.u8(..20) {
             0 => vec![self.acquire()],
             1 => vec![Step(self.fault(), 0), self.acquire()],
             2 => vec![self.end(), self.acquire()],
@@ -161,8 +163,13 @@ impl Dice {
                 self.with_new_lease(&steps)
             }
             // A second job waits while its stream is affected.
-            14 | 15 => {
-                let events = [Event::RotateCredential, Event::RevokeCredential(self.span())];
+            14..17 => {
+                let events = [
+                    Event::Disconnect,
+                    Event::MarkWaiters,
+                    Event::RotateCredential,
+                    Event::RevokeCredential(self.span()),
+                ];
                 let event = self.pick(&events);
                 let steps = [Step(self.acquire().0, 30), self.step(event), self.end()];
                 self.with_new_lease(&steps)

@@ -225,6 +225,11 @@ impl Job {
                 !self.client.is_closed() && !facts.is_overdue(self.deadline()),
                 "`acquire` still waits"
             );
+            let marked_for = self.request.and_then(|id| facts.cluster.disconnected_for(id));
+            assert!(
+                marked_for < Some(50) || !facts.is_calm_for(REQUEST_TIMEOUT),
+                "a waiter stays disconnected"
+            );
             let denied_for =
                 facts.now.saturating_sub(facts.unauthenticated.start.max(self.asked_at));
             assert!(

@@ -9,6 +9,7 @@
 //! - After a store's refusal, a lease is lost and is not renewed, but is not freed early either.
 //! - A release skips the lock-delay and `hold_at_least` only if the application has asked for that.
 //! - The results of `acquire`, `release`, `flush` and `close` are timely and true.
+//! - A waiting claim that is marked as disconnected is renewed immediately.
 //! - An acquire is denied only while the client has no valid credential, and then soon.
 //! - Each stop notice and each loss is logged once, with its cause. The statistics are exact.
 //!
@@ -90,6 +91,7 @@ const REQUIRED_STATES: &[&str] = &[
     "failed renewal",
     "request with an old credential",
     "denial of a waiter",
+    "disconnected waiter",
 ];
 
 #[test]
@@ -214,8 +216,10 @@ impl<'a> World<'a> {
             }
             Event::Disconnect => {
                 self.network.sessions.fill_with(|| None);
+                self.network.disconnect_waiters(self.now, self.states);
                 self.disturb(0);
             }
+            Event::MarkWaiters => self.network.disconnect_waiters(self.now, self.states),
             Event::Pause(span) | Event::Suspend(span) => {
                 let time = self.length(span);
                 self.had_pause = true;
@@ -249,6 +253,7 @@ impl<'a> World<'a> {
 
     fn end_credential(&mut self, outage: u64) {
         self.network.end_credential(self.now);
+        self.network.disconnect_waiters(self.now, self.states);
         // The client may find out only with its next renewal.
         self.disturb(outage + RENEWAL_INTERVAL_MAX);
     }

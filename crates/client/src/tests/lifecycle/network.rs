@@ -180,6 +180,15 @@ impl Network {
         }
     }
 
+    /// Marks the waiting claims as disconnected, and pushes the events.
+    pub fn disconnect_waiters(&mut self, now: u64, states: &States) {
+        for request in self.cluster.disconnect_waiters() {
+            states.reach("disconnected waiter");
+            let (kind, request_id) = (pb::EventKind::Disconnected.into(), id_to_wire(request));
+            self.push(pb::Event { kind, request_id, ..pb::Event::default() }, now);
+        }
+    }
+
     /// During a fault, a push is lost.
     fn push(&self, event: pb::Event, now: u64) {
         if let (None, Some(Some(session))) = (self.fault_at(now), self.sessions.last()) {

@@ -16,6 +16,8 @@ struct LiveClaim {
     deadline: u64,
     wait_until: u64,
     is_revoked: bool,
+    /// When the claim was marked as disconnected.
+    disconnected_at: Option<u64>,
 }
 
 /// The state of the cluster. The claims are in order of arrival, and only the holder's claim has a
@@ -78,6 +80,27 @@ impl Model {
         Some(lease.ask.request)
     }
 
+    /// Marks the waiting claims as disconnected, and returns their request ids.
+    pub fn disconnect_waiters(&mut self) -> Vec<RequestId> {
+        let mut marked = Vec::new();
+        for claim in self.claims.iter_mut().filter(|claim| claim.token.is_none()) {
+            claim.disconnected_at = Some(self.now);
+            marked.push(claim.ask.request);
+        }
+        marked
+    }
+
+    /// For how many milliseconds the claim has been marked as disconnected.
+    pub fn disconnected_for(&self, id: RequestId) -> Option<u64> {
+        Some(self.now - self.claims.iter().find(|it| it.ask.request == id)?.disconnected_at?)
+    }
+
+    /// Clears the mark. A grant follows with the next change or the next tick.
+    fn reconnect(&mut self, id: RequestId) {
+        let claims = self.claims.iter_mut().filter(|claim| claim.ask.request == id);
+        claims.for_each(|claim| claim.disconnected_at = None);
+    }
+
     pub fn apply(&mut self, command: &Command) -> Reply {
         match command {
             Command::Acquire(ask) => match self.acquire(ask) {
@@ -102,6 +125,7 @@ impl Model {
         if let Some(why) = self.ended.get(&ask.request) {
             return Err(Refusal::Ended { why: *why });
         }
+        self.reconnect(ask.request);
         if !self.claims.iter().any(|claim| claim.ask.request == ask.request) {
             if let (Some(token), true) = (self.holder(), ask.wait.is_none()) {
                 let by = HeldBy {
@@ -119,6 +143,7 @@ impl Model {
                 deadline: self.now + ask.ttl.as_ms(),
                 wait_until: self.now + ask.wait.as_ms(),
                 is_revoked: false,
+                disconnected_at: None,
             });
             self.grant_to_waiters();
         }
@@ -127,6 +152,7 @@ impl Model {
 
     fn renew(&mut self, id: RequestId) -> Result<ClaimAnswer, Refusal> {
         let now = self.now;
+        self.reconnect(id);
         match self.claims.iter_mut().find(|claim| claim.ask.request == id) {
             Some(claim) if claim.is_revoked => {}
             Some(claim) => claim.deadline = claim.deadline.max(now + claim.ask.ttl.as_ms()),
@@ -148,7 +174,7 @@ impl Model {
 
     fn grant_to_waiters(&mut self) {
         if self.holder().is_none()
-            && let Some(next) = self.claims.first_mut()
+            && let Some(next) = self.claims.iter_mut().find(|it| it.disconnected_at.is_none())
         {
             self.last_token += 1;
             next.token = FencingToken::new(self.last_token);
@@ -181,7 +207,7 @@ impl Model {
             },
             is_foreign: false,
             is_revoked: claim.is_revoked,
-            is_disconnected: false,
+            is_disconnected: claim.disconnected_at.is_some(),
         })
     }
 }
