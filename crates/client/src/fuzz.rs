@@ -20,6 +20,7 @@ pub enum NodeMessage {
     Answered(u64, Reply),
     Pushed(RequestId),
     Welcome { leader_id: Option<NodeId>, request_memory: Duration },
+    Ignored,
 }
 
 pub fn node_message(response: pb::SessionResponse) -> Result<NodeMessage, BadField> {
@@ -28,6 +29,7 @@ pub fn node_message(response: pb::SessionResponse) -> Result<NodeMessage, BadFie
         wire::NodeMessage::Pushed(request, _) | wire::NodeMessage::Disconnected(request) => {
             NodeMessage::Pushed(request)
         }
+        wire::NodeMessage::Ignored => NodeMessage::Ignored,
         wire::NodeMessage::Welcome(wire::Welcome { leader_id, request_memory, .. }) => {
             NodeMessage::Welcome { leader_id, request_memory }
         }

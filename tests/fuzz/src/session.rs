@@ -64,7 +64,7 @@ fn check_response(raw: pb::SessionResponse) {
     let attempt = raw.attempt;
     match node_message(raw) {
         Err(_) => {}
-        Ok(NodeMessage::Pushed(_) | NodeMessage::Welcome { .. }) => {}
+        Ok(NodeMessage::Pushed(_) | NodeMessage::Welcome { .. } | NodeMessage::Ignored) => {}
         Ok(NodeMessage::Answered(number, answer)) => {
             assert_eq!(number, attempt);
             if let Reply::Failed { problem, .. } = &answer {

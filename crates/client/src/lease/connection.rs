@@ -56,11 +56,15 @@ impl Connection {
             let mut client = LeaseServiceClient::new(channel);
             let answer = client.session(ReceiverStream::new(requests)).await;
             let mut incoming = answer.map_err(|status| Problem::from(&status))?.into_inner();
-            let first = incoming.next().await;
-            Ok::<_, Problem>((incoming, first))
+            loop {
+                match read(incoming.next().await)? {
+                    NodeMessage::Ignored => {}
+                    first => return Ok::<_, Problem>((incoming, first)),
+                }
+            }
         };
         let (incoming, first) = runtime.timeout(limit, greet).await.ok_or_else(late)??;
-        match read(first)? {
+        match first {
             NodeMessage::Welcome(welcome) => Ok((Self { address, outgoing, incoming }, welcome)),
             _ => {
                 let why = format!("the first message from {address} was not a welcome message");

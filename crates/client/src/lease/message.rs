@@ -2,7 +2,8 @@
 
 use leasehold_api::Problem;
 use leasehold_types::{
-    Acquire, ClaimAnswer, Fault, FencingToken, GrantProof, LeaseTtl, RequestId, ResourceName,
+    Acquire, ClaimAnswer, Fault, FencingToken, GrantProof, LeaseTtl, Refusal, RequestId,
+    ResourceName,
 };
 use std::time::Duration;
 
@@ -69,7 +70,9 @@ impl Reply {
     /// The problem of the request, or of its first failed renewal. A refusal that reports the end
     /// of a claim does not count, because it concerns only that claim.
     pub(crate) fn error(&self) -> Option<&Problem> {
-        let is_error = |problem: &&Problem| !matches!(problem.reason(), "ENDED" | "NOT_HOLDER");
+        let is_error = |problem: &&Problem| {
+            !matches!(problem, Problem::Refusal(Refusal::Ended { .. } | Refusal::NotHolder { .. }))
+        };
         match self {
             Self::Failed { problem, .. } => Some(problem).filter(is_error),
             Self::Renewed(results) => {

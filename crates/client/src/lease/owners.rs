@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use leasehold_net::Runtime;
-use leasehold_types::{ClusterId, Fault, LeaseKind, ResourceName};
+use leasehold_types::{ClusterId, LeaseKind, ResourceName};
 use tokio::sync::oneshot;
 
 use crate::error::{Error, LostReason};
@@ -167,12 +167,12 @@ impl Owner {
     }
 }
 
-fn answer(reply: ReleaseReply, outcome: Result<bool, Fault>) {
+fn answer(reply: ReleaseReply, outcome: Result<bool, Error>) {
     // Fails only if the application has stopped waiting.
     let _ = reply.send(match outcome {
         Ok(true) => Ok(()),
         Ok(false) => Err(Error::Lost(LostReason::NotHolder.into())),
-        Err(fault) => Err(fault.into()),
+        Err(error) => Err(error),
     });
 }
 

@@ -263,6 +263,7 @@ impl Session {
                 self.claims.record_activity(now);
                 self.connections.on_welcome(&welcome, now);
             }
+            Event::NodeMessage(Ok(NodeMessage::Ignored)) => {}
             Event::NodeMessage(Err(fault)) => self.stream_failed(&fault, now),
             Event::LateMessage(_, Ok(NodeMessage::Answered(attempt, answer))) => {
                 self.claims.on_response(attempt, answer, now)
@@ -374,7 +375,7 @@ impl Session {
     /// Adds the slow node and the measured times to an error.
     fn annotate_slowness(&self, event: &mut ClaimEvent) {
         if let ClaimEvent::Failed(Error::Fault(Fault::OutcomeUnknown { why }))
-        | ClaimEvent::Over(Err(Fault::OutcomeUnknown { why })) = event
+        | ClaimEvent::Over(Err(Error::Fault(Fault::OutcomeUnknown { why }))) = event
         {
             let old = self.old_streams.iter().map(|(old, numbers)| (old, numbers.clone()));
             let mut streams = old.chain(self.connections.current().map(|it| (it, 0..u64::MAX)));

@@ -12,6 +12,7 @@ use leasehold_types::{
     LeaseTtl, NodeId, RequestId,
 };
 
+use crate::error::outcome_unknown;
 use crate::lease::message::{Command, PushedGrant, Reply};
 
 /// A message that a node sent on the Session stream.
@@ -22,6 +23,9 @@ pub(crate) enum NodeMessage {
     /// The claim is marked as disconnected, so grants skip it until it is renewed.
     Disconnected(RequestId),
     Welcome(Welcome),
+    /// A message that needs no reaction, or that a newer server has added. If it answers an attempt,
+    /// that attempt times out.
+    Ignored,
 }
 
 /// What a node reports about itself and its cluster. All addresses are client addresses.
@@ -82,10 +86,15 @@ fn acquire_to_wire(acquire: &Acquire) -> pb::AcquireRequest {
 /// [`BadField`] for an invalid message, which no Leasehold server sends.
 pub(crate) fn node_message(response: pb::SessionResponse) -> Result<NodeMessage, BadField> {
     use pb::session_response::Message;
-    let nothing =
-        || BadField::new("message", "nothing", "a response, a welcome message or an event");
-    let answer = match response.message.ok_or_else(nothing)? {
+    let Some(message) = response.message else { return Ok(NodeMessage::Ignored) };
+    let answer = match message {
         Message::Welcome(raw) => return Ok(NodeMessage::Welcome(welcome(*raw)?)),
+        // A kind that this version does not know reads as `Unspecified`.
+        Message::Pushed(event)
+            if matches!(event.kind(), pb::EventKind::Unspecified | pb::EventKind::Reconnected) =>
+        {
+            return Ok(NodeMessage::Ignored);
+        }
         Message::Pushed(event) => {
             // The node omits the request id if it does not track the claim for this stream.
             let request = match event.request_id.is_empty() {
@@ -129,7 +138,7 @@ pub(crate) fn renewed(raw: pb::RenewResult) -> Result<Result<ClaimAnswer, Proble
     match raw.result {
         Some(pb::renew_result::Result::Claim(claim)) => Ok(Ok(answer_from_claim(&claim)?)),
         Some(pb::renew_result::Result::Refused(raw)) => Ok(Err(Failure::from(raw).problem())),
-        None => Err(BadField::new("result", "nothing", "a claim or a refusal")),
+        None => Ok(Err(outcome_unknown("the result of a renewal is of an unknown kind").into())),
     }
 }
 

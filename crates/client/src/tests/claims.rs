@@ -792,3 +792,56 @@ fn an_old_member_is_blamed_for_a_timeout_only_if_no_attempt_may_have_applied() {
         );
     }
 }
+
+/// An error that a newer server has added.
+fn newer(reason: &str, code: tonic::Code, metadata: &[(&str, &str)]) -> Problem {
+    let metadata = metadata.iter().map(|&(name, value)| (name.into(), value.into())).collect();
+    let (reason, message) = (reason.into(), "new".into());
+    leasehold_api::Failure { code, reason, message, metadata, retry_after: None }.problem()
+}
+
+#[test]
+fn an_unknown_refusal_of_an_acquire_is_final_and_cancels_the_claim_if_it_may_exist() {
+    for metadata in [&[("applied", "no")][..], &[]] {
+        let problem = newer("NOVA", tonic::Code::FailedPrecondition, metadata);
+        let mut harness = Harness::acquiring(TTL);
+        let (attempt, _) = harness.single_message_at(0);
+        let mut changes = harness.answer(attempt, failed(problem.clone()));
+        if metadata.is_empty() {
+            let (attempt, _) = harness.single_message_at(1);
+            changes = harness.answer(attempt, Reply::Cancelled { was_live: true });
+        }
+        assert_eq!(changes[0], ClaimEvent::Failed(problem.into()));
+    }
+}
+
+#[test]
+fn an_unknown_refusal_neither_renews_nor_releases_a_lease() {
+    let problem = newer("NOVA", tonic::Code::FailedPrecondition, &[("applied", "no")]);
+    let mut harness = Harness::holding();
+    let (_, (attempt, _)) = harness.next_message();
+    let changes = harness.answer(attempt, Reply::Renewed(vec![Err(problem.clone())]));
+    assert!(matches!(changes[..], [ClaimEvent::ValidityChanged(it)] if it.is_uncertain()));
+    assert_eq!(harness.claims.take_failed_renewals(), 1);
+    harness.claims.give_up(KEY, harness.now);
+    let (_, (attempt, _)) = harness.next_message();
+    let changes = harness.answer(attempt, failed(problem.clone()));
+    assert_eq!(changes.last(), Some(&ClaimEvent::Over(Err(problem.into()))));
+}
+
+#[test]
+fn an_unknown_end_reason_ends_a_lease_and_a_wait() {
+    let ended =
+        newer("ENDED", tonic::Code::FailedPrecondition, &[("why", "nova"), ("applied", "no")]);
+    let mut waiter = Harness::acquiring(TTL * 9);
+    let (attempt, command) = waiter.single_message_at(0);
+    waiter.answer(attempt, acquired(&command, WAITING, TTL));
+    for (mut harness, event) in [
+        (Harness::holding(), ClaimEvent::Lost(LostReason::NotHolder)),
+        (waiter, ClaimEvent::Failed(ended.clone().into())),
+    ] {
+        let (_, (attempt, _)) = harness.next_message();
+        let changes = harness.answer(attempt, Reply::Renewed(vec![Err(ended.clone())]));
+        assert_eq!(changes, [event, ClaimEvent::Over(Ok(false))]);
+    }
+}

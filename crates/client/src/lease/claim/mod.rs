@@ -108,8 +108,8 @@ pub enum ClaimEvent {
     /// The lease is lost.
     Lost(LostReason),
     /// The claim is over and can be removed: `true` if our Release or Cancel may have ended it,
-    /// `false` if not, and a fault if there was no response in time.
-    Over(Result<bool, Fault>),
+    /// `false` if not, and an error if the end is not confirmed.
+    Over(Result<bool, Error>),
 }
 
 /// The kind of message that a claim sends next.
@@ -382,7 +382,7 @@ impl Claim {
                 self.cancel_then(AfterEnd::Reacquire, step);
             }
             Phase::Ending(ending) if self.has_reported && step.at >= ending.until => {
-                self.terminate(Err(self.timeout_fault(step)), step);
+                self.terminate(Err(self.timeout_fault(step).into()), step);
             }
             _ => {}
         }
@@ -537,7 +537,7 @@ impl Claim {
         }
     }
 
-    fn terminate(&mut self, outcome: Result<bool, Fault>, step: &mut Step<'_>) {
+    fn terminate(&mut self, outcome: Result<bool, Error>, step: &mut Step<'_>) {
         self.phase = Phase::Over;
         step.events.push(ClaimEvent::Over(outcome));
     }

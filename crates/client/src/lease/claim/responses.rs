@@ -112,6 +112,16 @@ impl Claim {
             _ if self.is_ending() && !awaited => {}
             Problem::Refusal(Refusal::Ended { why }) => self.on_claim_ended(*why, step),
             Problem::Refusal(Refusal::NotHolder { .. }) => self.on_unknown_claim(step),
+            // The claim has ended, for a reason that a newer server has added.
+            Problem::Refusal(refusal) if problem.reason() == "ENDED" => {
+                self.unsettled = 0;
+                match self.phase {
+                    Phase::Held { .. } => self.mark_lost(LostReason::NotHolder, step),
+                    Phase::Acquiring | Phase::Accepted => self.refuse(refusal.clone(), step),
+                    Phase::Ending(_) => self.on_end_confirmed(false, step),
+                    Phase::Over => {}
+                }
+            }
             _ if awaited => {
                 self.mark_uncertain(step);
                 self.schedule_retry(retry_after, step);
@@ -167,6 +177,14 @@ impl Claim {
             }
             Ok(ended_now) => self.on_end_confirmed(ended_now, step),
             Err(Problem::Refusal(Refusal::NotOwner { .. })) => self.end_by_request_id(step),
+            // A refusal of a newer server does not prove that the claim has ended.
+            Err(problem @ Problem::Refusal(Refusal::Unknown(_))) if problem.reason() != "ENDED" => {
+                if self.has_reported {
+                    self.terminate(Err(problem.clone().into()), step);
+                } else if awaited {
+                    self.schedule_retry(retry_after, step);
+                }
+            }
             // The token was never issued, belongs to another resource, or its lease has ended:
             // there is nothing left to end.
             Err(Problem::Refusal(_) | Problem::BadField(_)) => self.on_end_confirmed(false, step),

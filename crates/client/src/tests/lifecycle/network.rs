@@ -104,6 +104,11 @@ impl Network {
         let arrived = self.in_flight.extract_if(.., |(at, _, reply)| *at <= now && reply.is_some());
         for (_, request, reply) in arrived {
             if let (Some(session), Some(reply)) = (&self.sessions[request.session], reply) {
+                // A newer server can send such messages at any time.
+                for message in [None, unknown_event(&request.command)] {
+                    let unknown = pb::SessionResponse { attempt: 0, message };
+                    session.responses.try_send(Ok(unknown)).unwrap();
+                }
                 session
                     .responses
                     .try_send(Ok(wire::response(request.attempt, reply.clone())))
@@ -200,4 +205,17 @@ impl Network {
     fn fault_at(&self, now: u64) -> Option<Fault> {
         self.fault.filter(|(_, until)| now < *until).map(|(fault, _)| fault)
     }
+}
+
+/// An event of an unknown kind about the first claim of a renewal. It has the fields of a grant.
+fn unknown_event(command: &Command) -> Option<pb::session_response::Message> {
+    let Command::Renew(requests) = command else { return None };
+    Some(pb::session_response::Message::Pushed(Box::new(pb::Event {
+        kind: 99,
+        request_id: id_to_wire(requests[0]),
+        token: 99,
+        ttl: Some(duration_from_ms(1_200)),
+        proof: Some(Default::default()),
+        ..pb::Event::default()
+    })))
 }

@@ -425,6 +425,8 @@ impl LeaseService for FakeNode {
                 return Err(not_authenticated().into());
             }
             let welcome = self.cluster.welcome(&shared, self.node);
+            // A message that a newer server has added reads as an empty one.
+            sender.try_send(Ok(pb::SessionResponse::default())).expect("room");
             sender.try_send(Ok(welcome)).expect("room");
             if let Some(sessions) = &mut shared.sessions {
                 sessions.push(Session { requests: request.into_inner(), responses: sender });
