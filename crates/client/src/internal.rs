@@ -9,6 +9,7 @@ use leasehold_types::{Address, ClusterId, Fault};
 use crate::error::{Error, Loss};
 pub use crate::error::{outcome_unknown, unreadable};
 pub use crate::lease::acquire::TTL_DEFAULT;
+pub use crate::lease::claim::WorkReport;
 use crate::lease::client::Client;
 use crate::lease::guard::LeaseGuard;
 pub use crate::lease::validity::{Validity, valid_until_from_response};
@@ -62,13 +63,24 @@ pub fn store_with_cluster_id(store: &StoreClient, cluster_id: ClusterId) -> Stor
     store.clone().with_cluster(Some(cluster_id))
 }
 
-/// Releases a lease whose work has not begun or has failed, so `hold_at_least` does not apply. The
+/// Releases a lease whose work has not begun, so `hold_at_least` does not apply. The
 /// lease ends with this call, and the future only waits for the response.
 ///
 /// # Errors
 /// As for [`LeaseGuard::release`].
 pub fn discard(lease: &LeaseGuard) -> impl Future<Output = Result<(), Error>> + use<> {
-    lease.send_end(true)
+    lease.discard()
+}
+
+/// Like [`discard`], but the caller reports what has happened to the work.
+///
+/// # Errors
+/// As for [`LeaseGuard::release`].
+pub fn end_with(
+    lease: &LeaseGuard,
+    report: WorkReport,
+) -> impl Future<Output = Result<(), Error>> + use<> {
+    lease.send_end(report)
 }
 
 /// The loss that follows if no further renewal succeeds. For a program that stops its work without a

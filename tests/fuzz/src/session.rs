@@ -31,17 +31,20 @@ fn check_request(raw: pb::SessionRequest) {
             renew_from_wire(raw, Caller::NODE).map(|renew| Command::Renew(renew.requests))
         }
         Some(Wire::Release(raw)) => CheckedRelease::try_from(raw).map(
-            |CheckedRelease { resource, token, work_stopped, .. }| Command::Release {
+            |CheckedRelease { resource, token, work_stopped, is_abandoned }| Command::Release {
                 resource,
                 token,
                 work_stopped,
+                is_abandoned,
             },
         ),
-        Some(Wire::Cancel(raw)) => {
-            CheckedCancel::try_from(raw).map(|CheckedCancel { request, work_stopped, .. }| {
-                Command::Cancel { request, work_stopped }
-            })
-        }
+        Some(Wire::Cancel(raw)) => CheckedCancel::try_from(raw).map(
+            |CheckedCancel { request, work_stopped, is_abandoned }| Command::Cancel {
+                request,
+                work_stopped,
+                is_abandoned,
+            },
+        ),
         // The client sets notes with unary calls.
         Some(Wire::SetNote(_)) | None => return,
     };

@@ -5,7 +5,7 @@ use std::io;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use leasehold_client::internal::{TTL_DEFAULT, discard, expected_loss};
+use leasehold_client::internal::{TTL_DEFAULT, WorkReport, end_with, expected_loss};
 use leasehold_client::{Client, Error, LeaseGuard, LeaseState};
 use leasehold_clock::{Clock, MachineClock};
 
@@ -188,7 +188,7 @@ impl JobArgs {
         let ClaimResult::Held(lease) = claimed else { return Ok(claimed) };
         // The cluster's `ttl_max` can be less than the default ttl.
         if let Err(failure) = self.check_kill_after(lease.ttl()) {
-            release_lease(common, lease, true).await?;
+            release_lease(common, lease, WorkReport::UNUSED).await?;
             return Err(failure);
         }
         let is_enough = |ttl: &Duration| self.limits.timing(*ttl).time_to_renew() >= FAILOVER_TIME;
@@ -249,7 +249,11 @@ pub(super) async fn conclude(
         }
         Err(error) => (true, Err(Failure::other(format!("the command was not started: {error}")))),
     };
-    let ended = release_lease(common, lease, has_work_stopped && !keeps_lock_delay).await;
+    let report = WorkReport {
+        work_stopped: has_work_stopped && !keeps_lock_delay,
+        is_abandoned: !matches!(result, Ok(Exit::Command(0))),
+    };
+    let ended = release_lease(common, lease, report).await;
     result.and_then(|exit| ended.map(|()| exit))
 }
 
@@ -270,11 +274,11 @@ fn describe_loss(lease: &LeaseGuard) -> String {
 async fn release_lease(
     common: &Common,
     lease: LeaseGuard,
-    skips_lock_delay: bool,
+    report: WorkReport,
 ) -> Result<(), Failure> {
     let (name, mut was_ended) = (lease.resource(), false);
     let release = async {
-        let answer = if skips_lock_delay { discard(&lease).await } else { lease.end(false).await };
+        let answer = end_with(&lease, report).await;
         was_ended = matches!(&answer, Err(Error::Lost(why)) if why.store_refusal().is_none())
             && !lease.bound().has_come(&MachineClock.read());
         answer

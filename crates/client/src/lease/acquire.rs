@@ -11,6 +11,7 @@ use leasehold_types::{
 use tokio::sync::oneshot;
 
 use crate::error::{Error, WaitOver, shutdown_error};
+use crate::lease::claim::WorkReport;
 use crate::lease::claims::ClaimKey;
 use crate::lease::client::Client;
 use crate::lease::guard::LeaseGuard;
@@ -356,7 +357,11 @@ struct PendingClaim<'a> {
 impl Drop for PendingClaim<'_> {
     fn drop(&mut self) {
         if let Some(session) = self.session {
-            session.end(EndRequest::Release { key: self.key, work_stopped: true, reply: None });
+            session.end(EndRequest::Release {
+                key: self.key,
+                report: WorkReport::UNUSED,
+                reply: None,
+            });
         }
     }
 }

@@ -16,7 +16,7 @@ use leasehold_types::{Acquire, Address, ClaimAnswer, Fault, RequestId};
 
 use crate::error::{Error, outcome_unknown};
 use crate::lease::attempts::{AnsweredAttempt, Attempts};
-use crate::lease::claim::{Claim, ClaimEvent, MessageKind, Settings, Step};
+use crate::lease::claim::{Claim, ClaimEvent, MessageKind, Settings, Step, WorkReport};
 use crate::lease::message::{Command, PushedGrant, Reply};
 use crate::lease::validity::Moment;
 use crate::random::Random;
@@ -125,11 +125,11 @@ impl Claims {
         self.update_claim(key, now, |claim, step| claim.give_up(step))
     }
 
-    /// Releases a lease, because the application has confirmed that its work has stopped. Returns
-    /// false if there is no such claim.
-    pub fn finish(&mut self, key: ClaimKey, now: Reading) -> bool {
+    /// Ends a claim, with the application's report about its work. Returns false if there is no such
+    /// claim.
+    pub fn finish(&mut self, key: ClaimKey, report: WorkReport, now: Reading) -> bool {
         self.advance_to(&now);
-        self.update_claim(key, now, |claim, step| claim.finish(step))
+        self.update_claim(key, now, |claim, step| claim.finish(report, step))
     }
 
     /// Stops renewing a lease at the moment `end`.

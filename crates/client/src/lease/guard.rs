@@ -11,6 +11,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::error::{Error, Loss, LostReason, shutdown_error};
 use crate::grant::Grant;
+use crate::lease::claim::WorkReport;
 use crate::lease::claims::ClaimKey;
 use crate::lease::client::Client;
 use crate::lease::held::HeldLease;
@@ -25,8 +26,8 @@ use crate::lease::view::SharedView;
 /// paused right after a check, so also send [`token`](Self::token) before the first read and with
 /// each write, and let the storage refuse old tokens.
 ///
-/// Dropping the guard releases the lease in the background, without blocking. The lock-delay of the
-/// lease then applies, because a guard is also dropped when the work panics or is cancelled.
+/// Dropping the guard [abandons](Self::abandon) the lease in the background, without blocking,
+/// because a guard is also dropped when the work panics or is cancelled.
 #[derive(Debug)]
 #[must_use = "dropping the guard ends the lease"]
 pub struct LeaseGuard {
@@ -239,7 +240,8 @@ impl LeaseGuard {
     }
 
     /// Releases the lease and waits for the cluster's response. Calling it asserts that the work
-    /// under the lease has stopped, so there is no lock-delay.
+    /// under the lease has stopped, so there is no lock-delay. The cluster's history says
+    /// "released", or "abandoned" if the lease has a [reason to stop](Self::stop_reason).
     ///
     /// From this call on, this process no longer holds the lease, whatever the response is. Cancel
     /// safe: the release continues in the background.
@@ -264,8 +266,9 @@ impl LeaseGuard {
         self.end(true).await
     }
 
-    /// Like [`release`](Self::release), but the lock-delay applies. Use it if a write to the
-    /// protected storage may still be in flight.
+    /// Like [`release`](Self::release), but the lock-delay applies, and the cluster's history says
+    /// "abandoned". Use it if the work has failed, or if a write to the protected storage may still
+    /// be in flight.
     ///
     /// # Errors
     /// [`Error::Lost`] if the lease had already ended, or [`Error::Fault`] if the cluster did not
@@ -283,11 +286,21 @@ impl LeaseGuard {
     /// [`Error::Lost`] if the lease had already ended, or [`Error::Fault`] if the cluster did not
     /// confirm the release in time.
     pub fn end(&self, work_stopped: bool) -> impl Future<Output = Result<(), Error>> + use<> {
-        self.send_end(work_stopped && !self.has_hold_at_least)
+        self.send_end(WorkReport {
+            work_stopped: work_stopped && !self.has_hold_at_least,
+            is_abandoned: !work_stopped || self.stop_reason().is_some(),
+        })
     }
 
-    /// Sends the release. If `frees` is true, neither the lock-delay nor `hold_at_least` applies.
-    pub(crate) fn send_end(&self, frees: bool) -> impl Future<Output = Result<(), Error>> + use<> {
+    /// Ends a lease that the application never received.
+    pub(crate) fn discard(&self) -> impl Future<Output = Result<(), Error>> + use<> {
+        self.send_end(WorkReport::UNUSED)
+    }
+
+    pub(crate) fn send_end(
+        &self,
+        report: WorkReport,
+    ) -> impl Future<Output = Result<(), Error>> + use<> {
         let begin = || {
             let (reply, answer) = oneshot::channel();
             match self.lease.view.mark_lost(LostReason::Released) {
@@ -296,11 +309,7 @@ impl LeaseGuard {
                 Some(loss) if !loss.reason.keeps_claim() => _ = reply.send(Err(loss.into())),
                 _ => {
                     let (key, reply) = (self.lease.key, Some(reply));
-                    self.client.session().end(EndRequest::Release {
-                        key,
-                        work_stopped: frees,
-                        reply,
-                    });
+                    self.client.session().end(EndRequest::Release { key, report, reply });
                 }
             }
             answer.shared()
@@ -329,7 +338,7 @@ impl LeaseGuard {
 
 impl Drop for LeaseGuard {
     fn drop(&mut self) {
-        drop(self.send_end(false));
+        drop(self.end(false));
     }
 }
 

@@ -22,6 +22,8 @@ pub enum Command {
         token: FencingToken,
         /// Whether all work under the lease has stopped.
         work_stopped: bool,
+        /// Whether the work was given up. The cluster's history shows this.
+        is_abandoned: bool,
     },
     /// Ends a claim, waiting or held, by its request id.
     Cancel {
@@ -29,6 +31,8 @@ pub enum Command {
         request: RequestId,
         /// Whether all work under the lease has stopped.
         work_stopped: bool,
+        /// Whether the work was given up. The cluster's history shows this.
+        is_abandoned: bool,
     },
 }
 

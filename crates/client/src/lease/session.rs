@@ -26,7 +26,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::config::CheckedConfig;
 use crate::error::{Error, outcome_unknown};
-use crate::lease::claim::{ClaimEvent, Settings};
+use crate::lease::claim::{ClaimEvent, Settings, WorkReport};
 use crate::lease::claims::{ClaimKey, Claims};
 use crate::lease::connection::Connection;
 use crate::lease::connection_manager::{ConnectionManager, DialResult};
@@ -67,7 +67,7 @@ pub(crate) struct Request {
 #[derive(Debug)]
 pub(crate) enum EndRequest {
     /// Cancel or release the claim, then report the result.
-    Release { key: ClaimKey, work_stopped: bool, reply: Option<ReleaseReply> },
+    Release { key: ClaimKey, report: WorkReport, reply: Option<ReleaseReply> },
     /// Stop renewing the lease without releasing it.
     Leave(ClaimKey),
     /// Stop renewing the lease at this moment.
@@ -231,13 +231,9 @@ impl Session {
         match event {
             Event::Requested(Some(request)) => self.on_request(request, now),
             Event::Requested(None) => self.requests = None,
-            Event::Ending(Some(EndRequest::Release { key, work_stopped, reply })) => {
+            Event::Ending(Some(EndRequest::Release { key, report, reply })) => {
                 self.owners.await_release(key, reply);
-                if work_stopped {
-                    self.claims.finish(key, now);
-                } else {
-                    self.claims.give_up(key, now);
-                }
+                self.claims.finish(key, report, now);
             }
             Event::Ending(Some(EndRequest::Leave(key))) => self.claims.leave(key, now),
             Event::Ending(Some(EndRequest::RenewUntil(key, end))) => {

@@ -48,17 +48,21 @@ pub(crate) fn request(attempt: u64, command: Command) -> pb::SessionRequest {
             tokens: Vec::new(),
             request_ids: requests.into_iter().map(id_to_wire).collect(),
         }),
-        Command::Release { resource, token, work_stopped } => Wire::Release(pb::ReleaseRequest {
-            resource: resource.to_string(),
-            token: token.get(),
-            work_stopped,
-            is_abandoned: false,
-        }),
-        Command::Cancel { request, work_stopped } => Wire::Cancel(pb::CancelRequest {
-            request_id: id_to_wire(request),
-            work_stopped,
-            is_abandoned: false,
-        }),
+        Command::Release { resource, token, work_stopped, is_abandoned } => {
+            Wire::Release(pb::ReleaseRequest {
+                resource: resource.to_string(),
+                token: token.get(),
+                work_stopped,
+                is_abandoned,
+            })
+        }
+        Command::Cancel { request, work_stopped, is_abandoned } => {
+            Wire::Cancel(pb::CancelRequest {
+                request_id: id_to_wire(request),
+                work_stopped,
+                is_abandoned,
+            })
+        }
     };
     pb::SessionRequest { attempt, command: Some(command) }
 }

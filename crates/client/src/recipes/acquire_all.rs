@@ -122,7 +122,7 @@ impl UnusedLeases {
 
 impl Drop for UnusedLeases {
     fn drop(&mut self) {
-        self.0.iter().for_each(|lease| drop(lease.send_end(true)));
+        self.0.iter().for_each(|lease| drop(lease.discard()));
     }
 }
 
@@ -143,7 +143,7 @@ impl AcquireBuilder<BTreeSet<String>> {
                 return Ok(leases.into_set());
             }
             // If the cluster does not respond, the releases continue in the background.
-            let releases = join_all(leases.0.iter().map(|lease| lease.send_end(true)));
+            let releases = join_all(leases.0.iter().map(|lease| lease.discard()));
             config.runtime.timeout(config.request_timeout, releases).await;
             claimed?;
             // A lease got a stop notice while the client waited for another. Start over to preserve

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::internal::Validity;
-use crate::lease::claim::{ClaimEvent, SEND_INTERVAL_MIN, Settings};
+use crate::lease::claim::{ClaimEvent, SEND_INTERVAL_MIN, Settings, WorkReport};
 use crate::lease::claims::{ClaimKey, Claims};
 use crate::lease::message::{Command, PushedGrant, Reply};
 use crate::{Error, LostReason};
@@ -213,7 +213,11 @@ fn a_response_that_matches_no_attempt_is_ignored() {
 fn a_response_for_another_claim_is_ignored() {
     let mut harness = Harness::acquiring(0);
     let (attempt, _) = harness.single_message_at(0);
-    let other = Command::Cancel { request: RequestId::from_bytes([9; 16]), work_stopped: true };
+    let other = Command::Cancel {
+        request: RequestId::from_bytes([9; 16]),
+        work_stopped: true,
+        is_abandoned: false,
+    };
     assert_eq!(harness.answer(attempt, acquired(&other, held(5), TTL)), []);
 }
 
@@ -356,6 +360,7 @@ fn without_responses_a_lease_becomes_uncertain_then_lost_and_is_released() {
                 resource: ResourceName::new("r").unwrap(),
                 token: token(5),
                 work_stopped: false,
+                is_abandoned: true,
             };
             assert_eq!(messages[0].1, release);
             break;
@@ -447,7 +452,10 @@ fn a_refusal_is_reported_only_after_other_in_flight_attempts_are_cancelled() {
     let (second, _) = harness.single_message_at(1_000);
     assert_eq!(harness.answer(second, failed(refused_held())), [], "the first may be granted yet");
     let (cancel, command) = harness.single_message_at(1_010);
-    assert_eq!(command, Command::Cancel { request: id_of(&first), work_stopped: true });
+    assert_eq!(
+        command,
+        Command::Cancel { request: id_of(&first), work_stopped: true, is_abandoned: false }
+    );
     let changes = harness.answer(cancel, Reply::Cancelled { was_live: false });
     let no = Error::Refused(refused_held());
     assert_eq!(changes, [ClaimEvent::Failed(no), ClaimEvent::Over(Ok(false))]);
@@ -544,7 +552,7 @@ fn releasing_a_missing_lease_reports_a_loss_unless_an_earlier_attempt_may_have_a
     ] {
         let mut harness = Harness::holding();
         let (renewal, _) = harness.single_message_at(TTL / 3);
-        harness.claims.finish(KEY, harness.now);
+        harness.claims.finish(KEY, WorkReport::UNUSED, harness.now);
         let (first, _) = harness.single_message_at(TTL / 3);
         harness.changes();
         let ended = not_renewed(Refusal::Ended { why: EndReason::Released });
@@ -773,7 +781,7 @@ fn a_denial_cancels_an_unsettled_acquire_and_does_not_stop_renewals_or_releases(
         let (attempt, command) = harness.next_message().1;
         harness.answer(attempt, denied());
         assert_eq!(harness.next_message().1.1, command);
-        harness.claims.finish(KEY, harness.now);
+        harness.claims.finish(KEY, WorkReport::UNUSED, harness.now);
     }
 }
 

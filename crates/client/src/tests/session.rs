@@ -55,8 +55,16 @@ async fn release_sets_work_stopped_only_for_a_valid_or_unused_lease() {
     let (cluster, clock) = FakeCluster::start(1).await;
     let client = client(cluster.endpoints(), &clock);
     let stopping = ["release", "release the set", "by token with", "by id with", "unused"];
-    let others =
-        ["abandon", "abandon the set", "drop", "drop the set", "lost", "by token", "by id"];
+    let others = [
+        "abandon",
+        "abandon the set",
+        "drop",
+        "drop the set",
+        "panic",
+        "lost",
+        "by token",
+        "by id",
+    ];
     for way in stopping.into_iter().chain(others) {
         for kind in ["exclusive", "shared", "slot", "hold_at_least"] {
             let (name, before) = (format!("{way} {kind}"), cluster.ends().len());
@@ -73,6 +81,11 @@ async fn release_sets_work_stopped_only_for_a_valid_or_unused_lease() {
                 "release" => within(one().await.release()).await.unwrap(),
                 "abandon" => within(one().await.abandon()).await.unwrap(),
                 "drop" => drop(one().await),
+                "panic" => {
+                    let lease = one().await;
+                    let work = async move { panic!("under {}", lease.resource()) };
+                    assert!(tokio::spawn(work).await.unwrap_err().is_panic());
+                }
                 "release the set" => within(within(all).await.unwrap().release()).await.unwrap(),
                 "abandon the set" => within(within(all).await.unwrap().abandon()).await.unwrap(),
                 "drop the set" => drop(within(all).await.unwrap()),
@@ -109,13 +122,15 @@ async fn release_sets_work_stopped_only_for_a_valid_or_unused_lease() {
             }
             until("the end", || some_if(cluster.ends().len() > before)).await;
             for end in &cluster.ends()[before..] {
-                let (Command::Release { work_stopped, .. } | Command::Cancel { work_stopped, .. }) =
-                    end
+                let (Command::Release { work_stopped, is_abandoned, .. }
+                | Command::Cancel { work_stopped, is_abandoned, .. }) = end
                 else {
                     panic!("{end:?}")
                 };
                 let stays_blocked = kind == "hold_at_least" && way.starts_with("release");
                 assert_eq!(*work_stopped, stopping.contains(&way) && !stays_blocked, "{name}");
+                let is_given_up = others.contains(&way) && !way.starts_with("by");
+                assert_eq!(*is_abandoned, is_given_up, "{name}");
             }
         }
     }
@@ -134,7 +149,7 @@ async fn a_lease_set_applies_max_hold_and_stops_when_any_of_its_leases_ends() {
     assert!(set[0].should_stop() && set[2].should_stop());
     assert_eq!(set.lost().now_or_never(), Some(LostReason::Released.into()));
     let request = set.get("c").unwrap().request_id();
-    cluster.apply(&Command::Cancel { request, work_stopped: true });
+    cluster.apply(&Command::Cancel { request, work_stopped: true, is_abandoned: false });
     assert_eq!(within(set.release()).await, Err(Error::Lost(LostReason::NotHolder.into())));
     assert!(cluster.is_free("a"));
 }
@@ -156,7 +171,7 @@ async fn acquire_all_has_one_wait_limit_and_starts_over_if_an_earlier_lease_is_l
     };
     assert!(until("the second claim", || cluster.commands(wait_for_b).pop()).await <= 899_900);
     for request in [cluster.acquires()[0], RequestId::from_bytes([9; 16])] {
-        cluster.apply(&Command::Cancel { request, work_stopped: true });
+        cluster.apply(&Command::Cancel { request, work_stopped: true, is_abandoned: false });
     }
     clock.advance(TTL * 2);
     advance_clock_until("both leases", &clock, STEP, || some_if(all.is_finished())).await;
@@ -186,7 +201,11 @@ async fn the_max_hold_of_a_set_counts_from_its_last_grant() {
     let all = tokio::spawn(all.wait(Duration::MAX).max_hold(STEP).into_future());
     until("the second claim", || some_if(cluster.acquires().len() == 2)).await;
     clock.advance(STEP * 2);
-    cluster.apply(&Command::Cancel { request: RequestId::from_bytes([9; 16]), work_stopped: true });
+    cluster.apply(&Command::Cancel {
+        request: RequestId::from_bytes([9; 16]),
+        work_stopped: true,
+        is_abandoned: false,
+    });
     assert!(!within(all).await.unwrap().unwrap().should_stop());
     assert_eq!(cluster.grants("a"), 1);
 }
@@ -247,7 +266,11 @@ async fn a_pushed_grant_without_a_proof_is_renewed_before_acquire_returns() {
     // would not send the renewal.
     clock.advance(ms(50));
     assert!(cluster.renewals().is_empty());
-    cluster.apply(&Command::Cancel { request: RequestId::from_bytes([9; 16]), work_stopped: true });
+    cluster.apply(&Command::Cancel {
+        request: RequestId::from_bytes([9; 16]),
+        work_stopped: true,
+        is_abandoned: false,
+    });
     let guard = within(pending).await.unwrap().unwrap();
     assert_eq!(guard.token().get(), 2);
     assert_eq!(cluster.renewals(), [cluster.acquires()]);
@@ -415,7 +438,11 @@ async fn a_waiter_that_is_cut_off_for_13_of_its_30_seconds_keeps_its_claim() {
             tokio::time::sleep(STEP).await;
         }
     }
-    cluster.apply(&Command::Cancel { request: RequestId::from_bytes([9; 16]), work_stopped: true });
+    cluster.apply(&Command::Cancel {
+        request: RequestId::from_bytes([9; 16]),
+        work_stopped: true,
+        is_abandoned: false,
+    });
     advance_clock_until("the grant", &clock, ms(2), || some_if(waiter.is_finished())).await;
     assert_eq!(waiter.await.unwrap().unwrap().request_id(), request);
 }
@@ -618,7 +645,11 @@ async fn a_lowered_default_ttl_keeps_the_wait_and_holds_reports_only_that_valid_
 async fn the_release_of_a_set_reports_a_loss_rather_than_a_fault() {
     let (cluster, client, clock) = in_memory();
     let set = within(client.acquire_all(["a", "b"]).ttl(TTL)).await.unwrap();
-    cluster.apply(&Command::Cancel { request: set[1].request_id(), work_stopped: true });
+    cluster.apply(&Command::Cancel {
+        request: set[1].request_id(),
+        work_stopped: true,
+        is_abandoned: false,
+    });
     within(set[1].end(true)).await.unwrap_err();
     cluster.inject_fault(1, |faults| faults.mute = true);
     let release = tokio::spawn(set.release());

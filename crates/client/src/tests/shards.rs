@@ -48,6 +48,14 @@ impl Fixture {
         self.cluster.claims("orders").len()
     }
 
+    /// The resources whose leases were abandoned.
+    fn abandoned(&self) -> Vec<String> {
+        self.cluster.commands(|command| match command {
+            Command::Release { resource, is_abandoned: true, .. } => Some(resource.to_string()),
+            _ => None,
+        })
+    }
+
     /// Whether the first shard was released without a lock-delay. `None` if it was not released.
     fn work_stopped(&self) -> Option<bool> {
         self.cluster.ends().into_iter().find_map(|end| match end {
@@ -128,7 +136,11 @@ async fn a_shard_is_released_after_its_work_and_skips_the_lock_delay_only_if_the
                 "drop" => drop(shards),
                 _ => {
                     let request = cluster.claims(OWN)[0].request;
-                    cluster.apply(&Command::Cancel { request, work_stopped: true });
+                    cluster.apply(&Command::Cancel {
+                        request,
+                        work_stopped: true,
+                        is_abandoned: false,
+                    });
                     cluster.set_listed(vec![member(2, 1)]);
                     fixture.clock.advance(TTL / 3);
                 }
@@ -148,6 +160,7 @@ async fn a_shard_is_released_after_its_work_and_skips_the_lock_delay_only_if_the
                 None => sleep(TTL).await,
             }
             assert_eq!((fixture.work_stopped(), lease.check().is_ok()), (Some(finishes), false));
+            assert_eq!(fixture.abandoned(), if finishes { &[][..] } else { &["orders"] });
             let has_left = cause != "lost membership";
             assert_eq!([cluster.is_free(OWN), cluster.is_free("orders")], [has_left; 2]);
         }
@@ -171,6 +184,7 @@ async fn a_shard_has_the_workers_options_and_needs_no_lock_delay_if_it_was_never
             drop(shards)
         }
         assert_eq!((fixture.share().await, fixture.work_stopped()), (0, Some(true)));
+        assert_eq!(fixture.abandoned(), [""; 0]);
     }
 }
 

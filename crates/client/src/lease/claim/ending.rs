@@ -6,14 +6,15 @@ use std::time::Duration;
 use leasehold_types::{FencingToken, LeaseKind};
 
 use crate::error::{Error, LostReason};
-use crate::lease::claim::{AfterEnd, Claim, ClaimEvent, Ending, Phase, Step};
+use crate::lease::claim::{AfterEnd, Claim, ClaimEvent, Ending, Phase, Step, WorkReport};
 
 impl Claim {
-    /// Releases the lease, because the application has confirmed that its work has stopped.
-    pub(crate) fn finish(&mut self, step: &mut Step<'_>) {
+    /// Ends the claim, with the application's report about its work.
+    pub(crate) fn finish(&mut self, report: WorkReport, step: &mut Step<'_>) {
         if matches!(self.phase, Phase::Held { .. }) {
-            self.may_work = false;
+            self.may_work = !report.work_stopped;
         }
+        self.is_unfinished &= report.is_abandoned;
         self.give_up(step);
     }
 

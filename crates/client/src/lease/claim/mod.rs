@@ -132,6 +132,8 @@ pub(crate) struct Claim {
     has_reported: bool,
     /// The application received the lease, and has not reported that its work has stopped.
     may_work: bool,
+    /// The application received the lease, and has not reported that its work is finished.
+    is_unfinished: bool,
     phase: Phase,
     /// The ttl that the cluster applies. Before the first response, this is the requested ttl.
     ttl: LeaseTtl,
@@ -182,6 +184,20 @@ pub(super) enum Phase {
     Over,
 }
 
+/// What the application says about its work when it ends a lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WorkReport {
+    /// Whether all work has stopped, so that neither the lock-delay nor `hold_at_least` applies.
+    pub work_stopped: bool,
+    /// Whether the work was given up. The cluster's history then says "abandoned".
+    pub is_abandoned: bool,
+}
+
+impl WorkReport {
+    /// The report for a lease that the application never received.
+    pub const UNUSED: Self = Self { work_stopped: true, is_abandoned: false };
+}
+
 /// A Release or Cancel in flight.
 #[derive(Debug)]
 pub(super) struct Ending {
@@ -220,12 +236,15 @@ impl Ending {
         self.unsettled > 0 && (why == own || why == EndReason::Expired)
     }
 
-    fn command(&self, acquire: &Acquire, work_stopped: bool) -> Command {
+    fn command(&self, acquire: &Acquire, work_stopped: bool, is_abandoned: bool) -> Command {
         match self.token {
-            Some(token) => {
-                Command::Release { resource: acquire.resource.clone(), token, work_stopped }
-            }
-            None => Command::Cancel { request: acquire.request, work_stopped },
+            Some(token) => Command::Release {
+                resource: acquire.resource.clone(),
+                token,
+                work_stopped,
+                is_abandoned,
+            },
+            None => Command::Cancel { request: acquire.request, work_stopped, is_abandoned },
         }
     }
 }
@@ -237,6 +256,7 @@ impl Claim {
             asked_at: step.at,
             has_reported: false,
             may_work: false,
+            is_unfinished: false,
             phase: Phase::Acquiring,
             ttl: acquire.ttl,
             acquire,
@@ -331,7 +351,7 @@ impl Claim {
             Phase::Ending(Ending { then: AfterEnd::ReportCause, .. }) => None,
             Phase::Ending(ending) => {
                 ending.unsettled = ending.unsettled.saturating_add(1);
-                Some(ending.command(&self.acquire, !self.may_work))
+                Some(ending.command(&self.acquire, !self.may_work, self.is_unfinished))
             }
             Phase::Accepted | Phase::Held { .. } | Phase::Over => None,
         }
@@ -433,7 +453,7 @@ impl Claim {
         self.phase = Phase::Held { token };
         // The failures of the Acquire must not delay the first renewal, which may be due already.
         self.backoff.reset();
-        (self.has_reported, self.may_work) = (true, true);
+        (self.has_reported, self.may_work, self.is_unfinished) = (true, true, true);
         let (ttl, request) = (self.ttl, self.acquire.request);
         step.events.push(ClaimEvent::Granted { token, slot, request, ttl, validity });
     }

@@ -23,6 +23,15 @@ pub(super) struct Membership<'a> {
     pub(super) failing_until: &'a watch::Sender<Instant>,
 }
 
+/// The worker's own lease. No work runs under it, so its end never counts as abandoned.
+struct WorkerLease(LeaseGuard);
+
+impl Drop for WorkerLease {
+    fn drop(&mut self) {
+        drop(self.0.discard());
+    }
+}
+
 impl Membership<'_> {
     /// Joins the group, and joins again after each loss.
     pub(super) async fn run(&self) -> Result<Infallible, Error> {
@@ -35,12 +44,12 @@ impl Membership<'_> {
             options.pause_after(error).await?;
         }
         loop {
-            let lease = self.acquire().await?;
+            let WorkerLease(lease) = &WorkerLease(self.acquire().await?);
             tokio::select! {
                 biased;
                 () = lease.notice() => self.share.send_replace(0),
-                failure = self.announce_failures(&lease) => return failure,
-                failure = self.track_group(&lease) => return failure,
+                failure = self.announce_failures(lease) => return failure,
+                failure = self.track_group(lease) => return failure,
             };
             if options.client().is_closed() {
                 return Err(Error::Closed);

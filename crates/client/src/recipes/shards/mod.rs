@@ -239,7 +239,7 @@ impl Shards {
             if !shard.should_stop() {
                 return Ok(Some(shard));
             }
-            shard.finish();
+            shard.discard();
         }
         self.result.clone().await.unwrap_or_else(|_| Err(shutdown_error())).map(|()| None)
     }
@@ -307,7 +307,7 @@ impl Shard {
 
     /// Releases a shard whose work has not begun.
     fn discard(self) {
-        self.give_notice();
+        drop(self.lease.discard());
         self.finish();
     }
 }

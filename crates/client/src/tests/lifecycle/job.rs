@@ -10,6 +10,7 @@ use super::events::{End, Habit, Options};
 use super::lease::{Call, Lease, poll};
 use super::network::lease_time;
 use super::{Facts, REQUEST_TIMEOUT};
+use crate::lease::claim::WorkReport;
 use crate::tests::support::ms;
 use crate::{Client, Error, LeaseGuard, LostReason};
 
@@ -131,14 +132,17 @@ impl Job {
         }
     }
 
-    pub fn on_end_sent(&mut self, by_token: bool, work_stopped: bool, facts: &Facts<'_>) {
+    pub fn on_end_sent(&mut self, by_token: bool, report: WorkReport, facts: &Facts<'_>) {
         assert!(!by_token || self.options.kind != LeaseKind::Shared, "readers share their token");
         // The background task cannot know that the guard still waits in the acquire's future.
         let may_seem_used = self.options.habit == Habit::NeverAwaits
             && (self.client.is_closed() || !facts.is_calm_for(facts.now - self.asked_at));
         match &mut self.lease {
-            Some(lease) => lease.on_release_sent(work_stopped, facts),
-            None => assert!(work_stopped || may_seem_used, "an unused lease gets a lock-delay"),
+            Some(lease) => lease.on_release_sent(report, facts),
+            None => assert!(
+                report == WorkReport::UNUSED || may_seem_used,
+                "an unused lease: {report:?}"
+            ),
         }
     }
 

@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use super::events::{End, Habit, Options};
 use super::network::lease_time;
 use super::{Facts, REQUEST_TIMEOUT};
+use crate::lease::claim::WorkReport;
 use crate::tests::support::{log, lost_reason, ms};
 use crate::{Error, LeaseGuard, LeaseState, Loss, LostReason, Moment};
 
@@ -48,6 +49,8 @@ pub struct Lease {
     pub end: Option<(End, u64)>,
     releases_sent: u32,
     is_revoked: bool,
+    /// Whether the first stop notice came from a recipe.
+    is_handed_over: bool,
     /// The end of the validity, as it was when the store refused the token.
     refused_until: Option<Moment>,
     pub is_closed: bool,
@@ -82,6 +85,7 @@ impl Lease {
             end: None,
             releases_sent: 0,
             is_revoked: false,
+            is_handed_over: false,
             refused_until: None,
             is_closed: false,
             guard: Some(guard),
@@ -107,7 +111,8 @@ impl Lease {
     pub fn give_notice(&mut self, now: u64) {
         if let Some(guard) = &self.guard {
             guard.give_notice();
-            self.notice_at.get_or_insert(now);
+            self.is_handed_over |= !self.must_stop();
+            self.notice_at = self.notice_at.or(self.is_handed_over.then_some(now));
         }
     }
 
@@ -227,7 +232,8 @@ impl Lease {
         facts.states.reach_if(self.must_stop(), "renewal after a stop notice");
     }
 
-    pub fn on_release_sent(&mut self, work_stopped: bool, facts: &Facts<'_>) {
+    pub fn on_release_sent(&mut self, report: WorkReport, facts: &Facts<'_>) {
+        let WorkReport { work_stopped, is_abandoned } = report;
         self.releases_sent += 1;
         assert!(!self.published().may_act(), "a lease is released while the guard is valid");
         if self.is_closed && self.lost == Some(REFUSED)
@@ -248,6 +254,17 @@ impl Lease {
             Some((End::Abandon | End::Drop, _)) | None => false,
         };
         assert_eq!(work_stopped, frees_the_resource, "work_stopped after {:?}", self.end);
+        let is_finished = match self.end {
+            Some((End::Release, _)) => {
+                let has_own_notice = self.notice_at.is_some() && !self.is_handed_over;
+                facts.states.reach_if(has_own_notice, "release after a stop notice");
+                facts.states.reach_if(self.is_handed_over, "release after a hand-over");
+                !has_own_notice && self.lost != Some(REFUSED)
+            }
+            Some((end, _)) => end == End::Discard,
+            None => false,
+        };
+        assert_eq!(is_abandoned, !is_finished, "is_abandoned after {:?}", self.end);
     }
 
     pub fn poll(&mut self, context: &mut Context<'_>, facts: &Facts<'_>) {

@@ -8,6 +8,7 @@
 //! - A revoked lease gets its stop notice, is not renewed, and never reaches a waiting application.
 //! - After a store's refusal, a lease is lost and is not renewed, but is not freed early either.
 //! - A release skips the lock-delay and `hold_at_least` only if the application has asked for that.
+//! - A lease ends as abandoned, unless the application has released it before its own stop notice.
 //! - The results of `acquire`, `release`, `flush` and `close` are timely and true.
 //! - A waiting claim that is marked as disconnected is renewed immediately.
 //! - An acquire is denied only while the client has no valid credential, and then soon.
@@ -39,6 +40,7 @@ use self::network::{Network, Response};
 use super::support::fake_lease::FakeCluster;
 use super::support::model::Model;
 use super::support::{log, ms};
+use crate::lease::claim::WorkReport;
 use crate::lease::message::{Command, Reply};
 use crate::{Client, ClientConfig};
 
@@ -83,6 +85,8 @@ const REQUIRED_STATES: &[&str] = &[
     "release with hold_at_least",
     "release by a new principal",
     "leave",
+    "release after a stop notice",
+    "release after a hand-over",
     "close with a lease",
     "flush times out",
     "the log blames a node",
@@ -385,12 +389,20 @@ fn on_sent(command: &Command, jobs: &mut [Job], facts: &Facts<'_>) {
         Command::Renew(ids) => {
             ids.iter().for_each(|id| owner(jobs, *id).unwrap().on_renewal_sent(facts))
         }
-        Command::Release { token, work_stopped, .. } => {
+        &Command::Release { token, work_stopped, is_abandoned, .. } => {
             let id = facts.cluster.granted[token.get() as usize - 1];
-            owner(jobs, id).unwrap().on_end_sent(true, *work_stopped, facts);
+            owner(jobs, id).unwrap().on_end_sent(
+                true,
+                WorkReport { work_stopped, is_abandoned },
+                facts,
+            );
         }
-        Command::Cancel { request, work_stopped } => {
-            owner(jobs, *request).unwrap().on_end_sent(false, *work_stopped, facts);
+        &Command::Cancel { request, work_stopped, is_abandoned } => {
+            owner(jobs, request).unwrap().on_end_sent(
+                false,
+                WorkReport { work_stopped, is_abandoned },
+                facts,
+            );
         }
     }
 }

@@ -479,9 +479,9 @@ impl LeaseService for FakeNode {
         &self,
         request: Request<pb::ReleaseRequest>,
     ) -> Result<Response<pb::ReleaseResponse>, Status> {
-        let CheckedRelease { resource, token, work_stopped, .. } =
+        let CheckedRelease { resource, token, work_stopped, is_abandoned } =
             CheckedRelease::try_from(request.into_inner()).map_err(status)?;
-        match self.unary(Command::Release { resource, token, work_stopped }).await? {
+        match self.unary(Command::Release { resource, token, work_stopped, is_abandoned }).await? {
             Reply::Released { was_held } => {
                 Ok(Response::new(pb::ReleaseResponse { was_held, revision: 1 }))
             }
@@ -493,9 +493,9 @@ impl LeaseService for FakeNode {
         &self,
         request: Request<pb::CancelRequest>,
     ) -> Result<Response<pb::CancelResponse>, Status> {
-        let CheckedCancel { request, work_stopped, .. } =
+        let CheckedCancel { request, work_stopped, is_abandoned } =
             CheckedCancel::try_from(request.into_inner()).map_err(status)?;
-        match self.unary(Command::Cancel { request, work_stopped }).await? {
+        match self.unary(Command::Cancel { request, work_stopped, is_abandoned }).await? {
             Reply::Cancelled { was_live } => {
                 Ok(Response::new(pb::CancelResponse { was_live, released_token: 0, revision: 1 }))
             }

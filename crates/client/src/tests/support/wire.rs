@@ -17,17 +17,20 @@ pub fn command(request: pb::SessionRequest) -> Command {
             renew_from_wire(raw, Caller::NODE).map(|renew| Command::Renew(renew.requests))
         }
         Wire::Release(raw) => CheckedRelease::try_from(raw).map(
-            |CheckedRelease { resource, token, work_stopped, .. }| Command::Release {
+            |CheckedRelease { resource, token, work_stopped, is_abandoned }| Command::Release {
                 resource,
                 token,
                 work_stopped,
+                is_abandoned,
             },
         ),
-        Wire::Cancel(raw) => {
-            CheckedCancel::try_from(raw).map(|CheckedCancel { request, work_stopped, .. }| {
-                Command::Cancel { request, work_stopped }
-            })
-        }
+        Wire::Cancel(raw) => CheckedCancel::try_from(raw).map(
+            |CheckedCancel { request, work_stopped, is_abandoned }| Command::Cancel {
+                request,
+                work_stopped,
+                is_abandoned,
+            },
+        ),
         Wire::SetNote(_) => unreachable!("the client sends notes in single calls"),
     };
     command.expect("the client sends what is allowed")
