@@ -90,9 +90,7 @@ impl SharedView {
 
     /// The loss, if the lease is lost or released at this moment.
     pub(crate) fn loss(&self) -> Option<Loss> {
-        let mut view = self.view.lock();
-        self.refresh_state(&mut view);
-        view.loss()
+        self.state().remaining().err().and_then(|_| self.view.lock().loss())
     }
 
     /// See [`LeaseGuard::stop_reason`](crate::LeaseGuard::stop_reason).
