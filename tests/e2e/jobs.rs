@@ -322,6 +322,38 @@ async fn only_elect_with_the_again_flag_outlasts_a_lost_lease_or_a_full_cluster(
 }
 
 #[tokio::test]
+async fn lock_prints_a_loss_once_and_with_its_cause() {
+    let mut cluster = Cluster::start(1).await;
+    let script = format!("echo token $LEASEHOLD_TOKEN; {FOREVER}");
+    let mut forced = Job::start(&cluster, "lock a", &script);
+    force_release(&cluster, "a", &forced.line("token", 1));
+    let mut cut_off = Job::start(&cluster, "lock b --ttl 6s", &script);
+    cut_off.line("token", 1);
+    assert_eq!(forced.status(), Some(76));
+    cluster.kill(0);
+    assert_eq!(cut_off.status(), Some(76));
+    for (job, cause) in [(forced, "forced"), (cut_off, "last renewal error: ")] {
+        let log = job.log();
+        assert!(log.matches(" lost").count() == 1 && log.contains(cause), "{log}");
+    }
+}
+
+#[tokio::test]
+async fn the_history_says_abandoned_unless_the_command_exits_with_0() {
+    let cluster = Cluster::start(1).await;
+    for (name, options, script, is_abandoned) in [
+        ("finished", "", "true", false),
+        ("held", " --hold-at-least 5s", "true", false),
+        ("failed", "", "false", true),
+        ("killed", "", "kill -9 $$", true),
+    ] {
+        Job::start(&cluster, &format!("lock {name}{options}"), script).status();
+        let history = text(&run(&cluster, &format!("history {name}")));
+        assert_eq!(history.contains("abandoned"), is_abandoned, "{history}");
+    }
+}
+
+#[tokio::test]
 async fn the_job_of_a_nested_lock_is_killed_immediately_when_the_outer_lease_is_lost() {
     let cluster = Cluster::start(1).await;
     let inner = "leasehold lock inner --ttl 1h --kill-after 10m --";
