@@ -83,8 +83,8 @@ pub fn end_with(
     lease.send_end(report)
 }
 
-/// The loss that follows if no further renewal succeeds. For a program that stops its work without a
-/// stop notice.
+/// The loss that follows if no further renewal succeeds. For a program that stops its work without
+/// a stop notice.
 pub fn expected_loss(lease: &LeaseGuard) -> Loss {
     lease.lease().view.expected_loss()
 }

@@ -81,7 +81,8 @@
 //! # Monitoring
 //!
 //! The client logs each stop notice and each loss once, with `tracing`. The line has the resource,
-//! the token, the reason and [the cause](Loss::cause). [`Client::stats`] has the numbers for metrics.
+//! the token, the reason and [the cause](Loss::cause). [`Client::stats`] has the numbers for
+//! metrics.
 //!
 //! # Timeouts and retries
 //!

@@ -148,7 +148,9 @@ impl Driver {
                     }
                     Err(error) => {
                         let (error, message) = (error.reason(), error.to_string());
-                        let event = json!({"event": "failed", "of": of, "error": error, "message": message});
+                        let event = json!({
+                            "event": "failed", "of": of, "error": error, "message": message,
+                        });
                         return println!("{event}");
                     }
                     Ok(leader) => leader,

@@ -125,8 +125,8 @@ impl Claims {
         self.update_claim(key, now, |claim, step| claim.give_up(step))
     }
 
-    /// Ends a claim, with the application's report about its work. Returns false if there is no such
-    /// claim.
+    /// Ends a claim, with the application's report about its work. Returns false if there is no
+    /// such claim.
     pub fn finish(&mut self, key: ClaimKey, report: WorkReport, now: Reading) -> bool {
         self.advance_to(&now);
         self.update_claim(key, now, |claim, step| claim.finish(report, step))
@@ -233,8 +233,8 @@ impl Claims {
     }
 
     /// Renews the waiting claims after an old stream has closed. A node marks a waiting claim as
-    /// disconnected if its latest request arrived on the closed stream. A delayed request on the old
-    /// stream may have been the latest to arrive.
+    /// disconnected if its latest request arrived on the closed stream. A delayed request on the
+    /// old stream may have been the latest to arrive.
     pub fn on_old_stream_closed(&mut self, now: Reading) {
         let waiting = self.entries.iter().filter(|(_, entry)| entry.claim.is_waiting());
         for key in Vec::from_iter(waiting.map(|(key, _)| *key)) {

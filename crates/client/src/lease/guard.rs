@@ -200,8 +200,8 @@ impl LeaseGuard {
     }
 
     /// Why the work must stop: the loss of the lease, or else the loss that its
-    /// [stop notice](Self::notice) announces. `None` if there is neither. A release and the hand-over
-    /// of a [shard](crate::Shard) are no such reasons. Reads the clock on each call.
+    /// [stop notice](Self::notice) announces. `None` if there is neither. A release and the
+    /// hand-over of a [shard](crate::Shard) are no such reasons. Reads the clock on each call.
     pub fn stop_reason(&self) -> Option<Loss> {
         self.lease.view.stop_reason()
     }

@@ -6,8 +6,8 @@
 //! to fire in time. A stop notice is final in the same way.
 //!
 //! One lock protects the view together with the last published state. The thread that first sees a
-//! stop notice or a loss logs it under that lock. So each is logged once, and before the application
-//! can react to it.
+//! stop notice or a loss logs it under that lock. So each is logged once, and before the
+//! application can react to it.
 
 use std::sync::Arc;
 use std::time::Duration;

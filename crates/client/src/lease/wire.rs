@@ -23,8 +23,8 @@ pub(crate) enum NodeMessage {
     /// The claim is marked as disconnected, so grants skip it until it is renewed.
     Disconnected(RequestId),
     Welcome(Welcome),
-    /// A message that needs no reaction, or that a newer server has added. If it answers an attempt,
-    /// that attempt times out.
+    /// A message that needs no reaction, or that a newer server has added. If it answers an
+    /// attempt, that attempt times out.
     Ignored,
 }
 
