@@ -3,7 +3,7 @@
 use std::io;
 
 use leasehold_api::{could_not_connect, status_text};
-use leasehold_net::describe_slow_lookup;
+use leasehold_net::{TlsRejection, describe_slow_lookup};
 use leasehold_types::Address;
 use tokio_rustls::rustls::{self, AlertDescription, CertificateError};
 use tonic::Status;
@@ -42,19 +42,16 @@ impl Admin {
             Some(io::ErrorKind::TimedOut) => NO_ANSWER.to_owned(),
             _ => innermost.map_or_else(|| status_text(status), ToString::to_string),
         };
-        let is_encrypted = self.config.connector.is_encrypted();
-        causes().find_map(|cause| tls_error(cause, is_encrypted)).unwrap_or(Error::NoAnswer(text))
+        causes().find_map(tls_error).unwrap_or(Error::NoAnswer(text))
     }
 }
 
-fn tls_error(cause: Cause<'_>, is_encrypted: bool) -> Option<Error> {
+fn tls_error(cause: Cause<'_>) -> Option<Error> {
     use CertificateError as Bad;
     use rustls::Error::{AlertReceived, InvalidCertificate, InvalidMessage};
     let found = |problem, remedy| Some(Error::Tls { problem, remedy });
-    if !is_encrypted {
-        // HTTP/2 reads the server's TLS alert as the header of a huge frame.
-        let is_alert = cause.downcast_ref::<h2::Error>()?.reason()? == h2::Reason::FRAME_SIZE_ERROR;
-        return found("the server seems to use TLS", "pass --ca").filter(|_| is_alert);
+    if let Some(&rejection) = cause.downcast_ref::<TlsRejection>() {
+        return found(rejection.problem(), remedy_for(rejection));
     }
     let error = cause.downcast_ref::<io::Error>()?;
     match error.get_ref()?.downcast_ref() {
@@ -77,11 +74,23 @@ fn tls_error(cause: Cause<'_>, is_encrypted: bool) -> Option<Error> {
         Some(InvalidMessage(_) | AlertReceived(AlertDescription::UnexpectedMessage)) => {
             found("the server does not use TLS", "omit --ca")
         }
-        // The TLS alert for a bad client certificate arrives after the handshake. So it passes
-        // through the HTTP/2 layer, which keeps only the `io::ErrorKind`.
-        Some(AlertReceived(_)) | None if error.kind() == io::ErrorKind::InvalidData => {
-            found("the server requires a valid client certificate", "pass --cert and --key")
-        }
         _ => None,
+    }
+}
+
+/// The library's own remedies name only the variables, because it has no flags.
+const fn remedy_for(rejection: TlsRejection) -> &'static str {
+    match rejection {
+        TlsRejection::PlainText => "pass --ca, or set LEASEHOLD_CA",
+        TlsRejection::NoCertificate => {
+            "pass --cert and --key, or set LEASEHOLD_CERT and LEASEHOLD_KEY"
+        }
+        TlsRejection::UntrustedCertificate => {
+            "use a certificate from the server's `tls.ca` in --cert and --key, or in \
+             LEASEHOLD_CERT and LEASEHOLD_KEY"
+        }
+        TlsRejection::ExpiredCertificate => {
+            "replace the files in --cert and --key, or in LEASEHOLD_CERT and LEASEHOLD_KEY"
+        }
     }
 }

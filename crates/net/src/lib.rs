@@ -16,6 +16,7 @@ pub use dial::connector::{
     TlsConnector, channel, endpoint, for_cluster,
 };
 pub use dial::names::{describe_slow_lookup, no_response_message};
+pub use dial::rejection::TlsRejection;
 pub use reload::{LoadError, Reloadable};
 pub use runtime::{Runtime, Tokio};
 pub use stream::ByteStream;

@@ -3,11 +3,12 @@
 
 use std::path::Path;
 use std::process::Command;
+use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
-use leasehold_client::{Client, ClientConfig, TlsConnector, TlsFiles};
+use leasehold_client::{Client, ClientConfig, Error, TlsConnector, TlsFiles};
 
 use super::{SecurityFiles, channel, connector};
 use crate::harness::timing::{
@@ -139,6 +140,24 @@ async fn unauthenticated_clients_are_refused_in_the_handshake() {
     }
     let nobody = TlsFiles { ca: Some(certs.join("ca.pem")), ..TlsFiles::default() };
     assert!(ask(TlsConnector::load(&nobody, None).unwrap()).await.is_err());
+    for (connector, hint) in [
+        (TlsConnector::load(&nobody, None).unwrap(), "requires a client certificate"),
+        (files.connector("foreign"), "does not trust the client certificate"),
+        (files.connector("expired"), "client certificate has expired"),
+    ] {
+        // Repeat the call, because the alert races with the client's first writes.
+        for _ in 0..20 {
+            let channel = channel(&connector, cluster.address(0));
+            let status = LeaseServiceClient::new(channel).get(get.clone()).await.unwrap_err();
+            let error = Error::from(status);
+            assert!(error.reason() == "UNREACHABLE" && error.to_string().contains(hint), "{error}");
+        }
+        let (endpoints, connector) = (vec![cluster.address(0).to_owned()], Arc::new(connector));
+        let request_timeout = Duration::from_secs(2);
+        let config = ClientConfig { endpoints, connector, request_timeout, ..Default::default() };
+        let error = Client::new(config).unwrap().acquire("jobs/a").await.unwrap_err();
+        assert!(error.to_string().contains(hint), "{error}");
+    }
     // The peer port has its own CA.
     let log = cluster.log(0);
     let (_, peer) = log.split_once("peer=").unwrap();
@@ -200,7 +219,10 @@ fn dev_with_tls_requires_a_client_certificate_and_gives_one_to_its_command() {
          sh -c '\"$LEASEHOLD\" data put a k v --token $LEASEHOLD_TOKEN' && \
          test \"$(\"$LEASEHOLD\" data get a k)\" = v && \
          for attempt in 1 2 3 4 5; do \"$LEASEHOLD\" status && break; done && \
-         unset LEASEHOLD_CERT LEASEHOLD_KEY && ! \"$LEASEHOLD\" acquire b --timeout 2s";
+         unset LEASEHOLD_CERT LEASEHOLD_KEY && ! \"$LEASEHOLD\" acquire b --timeout 2s && \
+         unset LEASEHOLD_CA && for command in 'acquire b' 'get b' 'data get a k'; do \
+           \"$LEASEHOLD\" $command --timeout 2s 2>&1 | tail -n 1 | grep LEASEHOLD_CA || exit 1; \
+         done";
     let output = Command::new(binary())
         .args(["dev", "--tls", "--", "sh", "-c", script])
         .env("LEASEHOLD", binary())

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use leasehold_access::Principal;
 use leasehold_net::ByteStream;
-use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, join, sink};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, copy, join, sink};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConnection;
@@ -46,28 +46,40 @@ pub(crate) async fn handshake(
     if matches!(&first, b"POST" | b"GET ") {
         let refusal = refuse(io::Error::other("the client sent HTTP without TLS"));
         stream.write_all(NEEDS_TLS).await?;
-        stream.shutdown().await?;
-        // Drains the input, because closing a socket with unread data resets the connection, which
-        // can discard the response.
-        copy(&mut stream.take(HANDSHAKE_BYTES_MAX), &mut sink()).await?;
+        close_gracefully(stream).await;
         return Err(refusal);
     }
     let (reader, writer) = stream.into_split();
     let limited = join(reader.take(HANDSHAKE_BYTES_MAX), writer);
     let acceptor = TlsAcceptor::from(server.config.get().config.clone());
-    let accepted = acceptor.accept(limited).into_fallible().await;
-    let mut stream = accepted.map_err(|(error, limited)| match limited.reader().limit() {
-        0 => refuse(io::Error::other("the handshake is too long")),
+    let mut stream = match acceptor.accept(limited).into_fallible().await {
+        Ok(stream) => stream,
+        Err((_, limited)) if limited.reader().limit() == 0 => {
+            return Err(refuse(io::Error::other("the handshake is too long")));
+        }
         // Do not log a disconnect as a refusal. Clients drop their other connections once one node
         // responds.
-        _ if error.kind() != io::ErrorKind::InvalidData => error,
-        _ => refuse(error),
-    })?;
+        Err((error, _)) if error.kind() != io::ErrorKind::InvalidData => return Err(error),
+        Err((error, limited)) => {
+            let refusal = refuse(error);
+            close_gracefully(limited).await;
+            return Err(refusal);
+        }
+    };
     let (limited, session) = stream.get_mut();
     limited.reader_mut().set_limit(u64::MAX);
     // Cannot fail, because only the handshake sets the principal.
     let _ = principal.set(allowed_principal(session, &server).map_err(refuse)?);
     Ok(Box::new(stream))
+}
+
+/// Drains the input of a refused client, because closing a socket with unread data resets the
+/// connection. That can discard the response or the TLS alert, which says what is wrong.
+async fn close_gracefully(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
+    if stream.shutdown().await.is_ok() {
+        // Fails only if the client has disconnected.
+        let _ = copy(&mut stream.take(HANDSHAKE_BYTES_MAX), &mut sink()).await;
+    }
 }
 
 fn allowed_principal(session: &ServerConnection, server: &TlsServer) -> io::Result<Principal> {

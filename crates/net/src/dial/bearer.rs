@@ -12,16 +12,11 @@ use std::path::PathBuf;
 
 use tonic::body::Body;
 use tonic::codegen::http::{HeaderValue, Request, Response, header};
-use tonic::{Code, ConnectError, Status};
+use tonic::{Code, Status};
 use tower::ServiceExt;
 
 use crate::dial::connector::{Channel, ChannelError};
 use crate::reload::{LoadError, Reloadable};
-
-/// The source is a [`ConnectError`], because that type tells callers that the call had no effect.
-#[derive(Debug, thiserror::Error)]
-#[error("the server refused the bearer token")]
-struct TokenReplaced(#[source] ConnectError);
 
 /// Reads a token, and returns its `Authorization` header.
 pub(super) fn load(file: PathBuf) -> Result<Reloadable<HeaderValue>, LoadError> {
@@ -43,8 +38,7 @@ pub(super) fn with_bearer(inner: Channel, bearer: Reloadable<HeaderValue>) -> Ch
         async move {
             let response = response.await?;
             if is_unauthenticated(&response) && bearer.reload().await != presented {
-                let cause = ConnectError("its file now has a new one; retry".into());
-                return Err(ChannelError::new(TokenReplaced(cause)));
+                return Err(ChannelError::not_applied("the bearer token has just been replaced"));
             }
             Ok(response)
         }
@@ -83,7 +77,7 @@ mod tests {
             Err(error) => {
                 let status = Status::from_error(error.into());
                 let mut causes = std::iter::successors(status.source(), |&it| it.source());
-                assert!(causes.any(|cause| cause.is::<ConnectError>()), "{status:?}");
+                assert!(causes.any(|cause| cause.is::<tonic::ConnectError>()), "{status:?}");
             }
         }
         assert!(!is_unauthenticated(&call().await.unwrap()));

@@ -11,6 +11,7 @@ use futures_util::{FutureExt, TryFutureExt};
 use hyper_util::rt::TokioIo;
 use leasehold_types::{Address, ClusterId};
 use tokio::task::JoinSet;
+use tonic::ConnectError;
 use tonic::body::Body;
 use tonic::codegen::http::{HeaderValue, Uri};
 use tonic::codegen::{Service, StdError, http};
@@ -20,6 +21,7 @@ use tower::util::{BoxCloneSyncService, BoxService};
 
 use crate::dial::bearer::{self, with_bearer};
 use crate::dial::names;
+use crate::dial::rejection::Rejections;
 use crate::dial::tcp::Dialer;
 use crate::reload::{LoadError, Reloadable};
 use crate::stream::ByteStream;
@@ -52,7 +54,17 @@ impl ChannelError {
     pub fn new(error: impl Into<StdError>) -> Self {
         Self(error.into())
     }
+
+    /// An error after which the call has definitely had no effect.
+    pub(super) fn not_applied(cause: impl Into<StdError>) -> Self {
+        Self::new(NotApplied(ConnectError(cause.into())))
+    }
 }
+
+/// The source is a [`ConnectError`], because callers recognise a call without effect by that type.
+#[derive(Debug, thiserror::Error)]
+#[error("the server rejected the client")]
+struct NotApplied(#[source] ConnectError);
 
 /// Wraps a gRPC service in a [`Channel`].
 pub fn channel<S>(service: S) -> Channel
@@ -137,12 +149,11 @@ pub struct TcpConnector;
 
 impl Connector for TcpConnector {
     fn connect(&self, endpoint: Endpoint) -> Connecting {
-        connect(endpoint, None).map_ok(channel).boxed()
+        connect(endpoint, None)
     }
 
     fn connect_lazily(&self, endpoint: Endpoint) -> Channel {
-        let (endpoint, dial) = prepare_dialer(endpoint, None);
-        channel(endpoint.connect_with_connector_lazy(dial))
+        connect_lazily(endpoint, None)
     }
 
     fn open(&self, endpoint: &Endpoint) -> Opening {
@@ -155,10 +166,7 @@ impl Connector for TcpConnector {
     }
 }
 
-fn connect(
-    endpoint: Endpoint,
-    tls: Option<TlsClient>,
-) -> BoxFuture<'static, Result<tonic::transport::Channel, ChannelError>> {
+fn connect(endpoint: Endpoint, tls: Option<TlsClient>) -> Connecting {
     // A separate function, because inside the async block Rust 1.90 cannot prove that tonic's
     // future is `Send`.
     fn boxed(
@@ -167,25 +175,42 @@ fn connect(
     ) -> BoxFuture<'_, Result<tonic::transport::Channel, tonic::transport::Error>> {
         endpoint.connect_with_connector(dial).boxed()
     }
-    let (endpoint, dial) = prepare_dialer(endpoint, tls);
-    async move { boxed(&endpoint, dial).await.map_err(ChannelError::new) }.boxed()
+    let (endpoint, dial, rejections) = prepare_dialer(endpoint, tls);
+    Box::pin(async move {
+        let tonic = boxed(&endpoint, dial).await.map_err(|error| rejections.explain(error))?;
+        Ok(explaining(tonic, rejections))
+    })
+}
+
+fn connect_lazily(endpoint: Endpoint, tls: Option<TlsClient>) -> Channel {
+    let (endpoint, dial, rejections) = prepare_dialer(endpoint, tls);
+    explaining(endpoint.connect_with_connector_lazy(dial), rejections)
+}
+
+fn explaining(tonic: tonic::transport::Channel, rejections: Rejections) -> Channel {
+    Channel::new(tonic.map_err(move |error| rejections.explain(error)))
 }
 
 type DialService = BoxService<Uri, TokioIo<Box<dyn ByteStream>>, std::io::Error>;
 
 /// Prepares the endpoint for a [`Dialer`], and returns the service that opens its connections.
-fn prepare_dialer(endpoint: Endpoint, tls: Option<TlsClient>) -> (Endpoint, DialService) {
+fn prepare_dialer(
+    endpoint: Endpoint,
+    tls: Option<TlsClient>,
+) -> (Endpoint, DialService, Rejections) {
     let dial = Arc::new(Dialer::new(endpoint.uri(), endpoint.get_connect_timeout(), tls));
     // tonic's own connect timeout would include the DNS lookup.
     let endpoint = endpoint.origin(dial.origin()).connect_timeout(Duration::MAX);
+    let rejections = Rejections::default();
+    let recorded = rejections.clone();
     let service = tower::service_fn(move |_| {
         // Spawn a task, because tonic polls this future only while a call waits. Dropping the set
         // aborts the task.
-        let (dial, mut task) = (Arc::clone(&dial), JoinSet::new());
-        task.spawn(async move { dial.open().await.map(TokioIo::new) });
+        let (dial, rejections, mut task) = (Arc::clone(&dial), recorded.clone(), JoinSet::new());
+        task.spawn(async move { rejections.watch(dial.open().await).map(TokioIo::new) });
         async move { task.join_next().await.expect("the set has a task")? }
     });
-    (endpoint, BoxService::new(service))
+    (endpoint, BoxService::new(service), rejections)
 }
 
 /// Connects over TLS. Certificates and bearer tokens are reloaded when their files change. New
@@ -226,10 +251,10 @@ impl TlsConnector {
         self
     }
 
-    fn channel(&self, tonic: tonic::transport::Channel) -> Channel {
+    fn authenticated(&self, channel: Channel) -> Channel {
         match self.bearer.clone() {
-            Some(bearer) => with_bearer(channel(tonic), bearer),
-            None => channel(tonic),
+            Some(bearer) => with_bearer(channel, bearer),
+            None => channel,
         }
     }
 }
@@ -237,12 +262,11 @@ impl TlsConnector {
 impl Connector for TlsConnector {
     fn connect(&self, endpoint: Endpoint) -> Connecting {
         let this = self.clone();
-        connect(endpoint, Some(self.tls.clone())).map_ok(move |tonic| this.channel(tonic)).boxed()
+        connect(endpoint, Some(self.tls.clone())).map_ok(move |it| this.authenticated(it)).boxed()
     }
 
     fn connect_lazily(&self, endpoint: Endpoint) -> Channel {
-        let (endpoint, dial) = prepare_dialer(endpoint, Some(self.tls.clone()));
-        self.channel(endpoint.connect_with_connector_lazy(dial))
+        self.authenticated(connect_lazily(endpoint, Some(self.tls.clone())))
     }
 
     fn open(&self, endpoint: &Endpoint) -> Opening {

@@ -3,4 +3,5 @@
 mod bearer;
 pub(crate) mod connector;
 pub(crate) mod names;
+pub(crate) mod rejection;
 mod tcp;
