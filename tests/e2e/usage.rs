@@ -242,6 +242,30 @@ fn a_client_does_not_fall_back_to_plain_text_if_its_ca_is_unreadable() {
 }
 
 #[test]
+fn a_secret_that_is_given_instead_of_a_file_name_is_never_printed() {
+    let files = SecurityFiles::new();
+    let file = |name| files.path("certs").join(name).display().to_string();
+    for secret in ["eyJhbGciOiJub25lIn0.hunter2.c2ln", "hunter2", "-----BEGIN KEY-----\nhunter2"] {
+        let run = |variable: &str, arguments: &[&str]| {
+            let mut command = Command::new(binary());
+            command.env("LEASEHOLD_CA", file("ca.pem")).env("LEASEHOLD_CERT", file("ann.pem"));
+            command.env("LEASEHOLD_KEY", file("ann.key")).env(variable, secret);
+            let output = command.args(arguments).output().unwrap();
+            assert!(!(text(&output) + &stderr(&output)).contains("hunter2"), "{output:?}");
+            code(&output)
+        };
+        for name in ["CA", "CERT", "KEY", "BEARER_FILE"] {
+            let variable = format!("LEASEHOLD_{name}");
+            let flag = format!("--{}", name.to_lowercase().replace('_', "-"));
+            assert_eq!(run(&variable, &["get", "r", "--help"]), Some(0));
+            assert_eq!(run(&variable, &["get", "r"]), Some(78));
+            assert_eq!(run("UNUSED", &["get", "r", &flag, secret]), Some(78));
+        }
+        assert_eq!(run("UNUSED", &["store", &format!("--config={secret}")]), Some(78));
+    }
+}
+
+#[test]
 fn json_output_also_applies_to_errors() {
     let output = leasehold(&[
         "--output",

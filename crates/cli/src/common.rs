@@ -51,25 +51,31 @@ pub(crate) struct Common {
 }
 
 /// Files for encrypted connections, all in PEM format.
+// Users pass secrets instead of their files by mistake. So the help must not show the variables'
+// values, and clap must not quote `-----BEGIN` as an unknown flag.
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(next_help_heading = "TLS options")]
 pub(crate) struct Tls {
     /// The CA of the servers' certificates; with it, all connections use TLS
     #[arg(long, global = true, env = "LEASEHOLD_CA", value_name = "FILE")]
+    #[arg(hide_env_values = true, allow_hyphen_values = true)]
     pub(crate) ca: Option<PathBuf>,
 
     /// Client certificate, for mutual TLS
     #[arg(long, global = true, env = "LEASEHOLD_CERT", value_name = "FILE")]
+    #[arg(hide_env_values = true, allow_hyphen_values = true)]
     pub(crate) cert: Option<PathBuf>,
 
     /// The private key of --cert
     // The clap id differs from the flag name, because `data` has an argument `key`.
     #[arg(id = "private_key", long = "key")]
     #[arg(global = true, env = "LEASEHOLD_KEY", value_name = "FILE")]
+    #[arg(hide_env_values = true, allow_hyphen_values = true)]
     pub(crate) key: Option<PathBuf>,
 
     /// File with a bearer token that authenticates this client
     #[arg(long, global = true, env = "LEASEHOLD_BEARER_FILE", value_name = "FILE")]
+    #[arg(hide_env_values = true, allow_hyphen_values = true)]
     pub(crate) bearer_file: Option<PathBuf>,
 }
 

@@ -17,7 +17,7 @@ pub use dial::connector::{
 };
 pub use dial::names::{describe_slow_lookup, no_response_message};
 pub use dial::rejection::TlsRejection;
-pub use reload::{LoadError, Reloadable};
+pub use reload::{LoadError, Reloadable, redact_if_secret};
 pub use runtime::{Runtime, Tokio};
 pub use stream::ByteStream;
 pub use tls::config::{

@@ -15,6 +15,10 @@ use tokio::sync::{oneshot, watch};
 /// How often the files are read.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Replaces a path that may be a secret.
+pub(crate) const HIDDEN_PATH: &str =
+    "the file (its name is hidden, because it may be the secret itself)";
+
 /// Asks the thread to read the files now. The thread drops the sender when it has finished.
 type ReloadRequest = oneshot::Sender<Infallible>;
 
@@ -150,14 +154,21 @@ fn contents_of(files: &[PathBuf]) -> Result<Vec<Vec<u8>>, LoadError> {
     files.iter().map(read).collect()
 }
 
-/// Returns the path to show in an error. Redacts it if it looks like a key or token that was passed
-/// instead of a file name.
-fn redact_if_secret(path: &Path) -> PathBuf {
+/// Returns the path to show in an error. Hides it unless it looks like a file name, because users
+/// pass keys and tokens instead of their files by mistake, and a token can have any form.
+pub fn redact_if_secret(path: &Path) -> PathBuf {
     let text = path.to_string_lossy();
-    let is_random = text.len() >= 32 && !text.contains(['/', '.']);
-    match is_random || text.contains("-----BEGIN") || text.contains("://") || text.ends_with('=') {
-        true => "the file (its name is hidden, because it looks like the secret itself)".into(),
-        false => path.to_owned(),
+    let has_directory = path.parent().is_some_and(|it| it.file_name().is_some() && it.is_dir());
+    let has_extension =
+        [".pem", ".key", ".crt", ".toml", ".txt"].iter().any(|it| text.ends_with(it));
+    // A token in base64 can begin with a slash too.
+    let has_only_words = text.starts_with(['/', '.', '~'])
+        && text.split(['/', '.', '-', '_']).all(|word| word.len() < 16)
+        && !text.contains(char::is_uppercase);
+    let is_plain = !text.contains("://") && !text.contains(['=', '\n']);
+    match path.exists() || has_directory || is_plain && (has_extension || has_only_words) {
+        true => path.to_owned(),
+        false => HIDDEN_PATH.into(),
     }
 }
 
@@ -246,10 +257,22 @@ mod tests {
         let is_shown = |name: &str| {
             with_causes(&contents_of(&[name.into()]).expect_err("no file")).contains(name)
         };
-        for secret in [&"a1".repeat(16), "-----BEGIN KEY", "postgres://ann:word@host", "c2Vj/w=="] {
+        for secret in [
+            &"a1".repeat(16),
+            "hunter2",
+            "eyJhbGciOiJub25lIn0.eyJzdWIiOiJhIn0.c2ln",
+            "-----BEGIN KEY",
+            "postgres://ann:word@host/ca.pem",
+            "c2Vj/w==",
+            "/2Vj/c2VjcmV0",
+        ] {
             assert!(!is_shown(secret), "{secret}");
         }
-        assert!(is_shown("/no/such/directory/of/leasehold/token"));
+        let in_directory = tempfile::tempdir().expect("a directory");
+        let in_directory = in_directory.path().join("Token").display().to_string();
+        for name in ["/no/such/directory/of/leasehold/token", "certs/Ann.key", &in_directory] {
+            assert!(is_shown(name), "{name}");
+        }
     }
 
     /// Each case starts with two files that contain `1`. Each step rewrites or deletes one file.

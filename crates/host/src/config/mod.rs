@@ -99,7 +99,8 @@ where
     let mut sources = sources.clone();
     sources.variables.retain(|name, _| is_setting::<Raw>(name));
     let mut table = match &sources.file {
-        Some(file) => read::<Raw>(file).map_err(|why| at(file.display().to_string(), why))?,
+        Some(file) => read::<Raw>(file)
+            .map_err(|why| at(leasehold_net::redact_if_secret(file).display().to_string(), why))?,
         None if sources.variables.is_empty() => {
             return Err(at("there is no config".to_owned(), BadConfig::Absent));
         }

@@ -16,16 +16,23 @@ use tonic::{Code, Status};
 use tower::ServiceExt;
 
 use crate::dial::connector::{Channel, ChannelError};
-use crate::reload::{LoadError, Reloadable};
+use crate::reload::{HIDDEN_PATH, LoadError, Reloadable};
 
 /// Reads a token, and returns its `Authorization` header.
 pub(super) fn load(file: PathBuf) -> Result<Reloadable<HeaderValue>, LoadError> {
-    Reloadable::load(vec![file], |contents: &[Vec<u8>]| {
+    let header = |contents: &[Vec<u8>]| {
         let value = [b"Bearer ", contents[0].trim_ascii()].concat();
         HeaderValue::from_bytes(&value).map(|mut value| {
             value.set_sensitive(true);
             value
         })
+    };
+    Reloadable::load(vec![file], header).map_err(|error| match error {
+        LoadError::Unreadable { path, source } if path.as_os_str() == HIDDEN_PATH => {
+            let path = "the bearer token's file (its name is hidden, because it may be the token)";
+            LoadError::Unreadable { path: path.into(), source }
+        }
+        other => other,
     })
 }
 

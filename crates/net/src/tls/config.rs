@@ -17,7 +17,7 @@ use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::server::VerifierBuilderError;
 use tokio_rustls::rustls::{ClientConfig, Error, RootCertStore};
 
-use crate::reload::{LoadError, Reloadable};
+use crate::reload::{LoadError, Reloadable, redact_if_secret};
 use crate::tls::dates::{check_ca_replacement, check_chain_replacement};
 
 /// The files for one side of a TLS connection, all in PEM format.
@@ -129,7 +129,7 @@ pub fn load_tls<T: Send + Sync + 'static>(
     let TlsFiles { certificate, key, ca } = files.clone();
     if let (Some(path), None) | (None, Some(path)) = (&certificate, &key) {
         let source = BadTls::Missing("either the certificate or its private key");
-        return Err(LoadError::Invalid { path: path.clone(), source: source.into() });
+        return Err(LoadError::Invalid { path: redact_if_secret(path), source: source.into() });
     }
     let (has_pair, has_ca) = (certificate.is_some(), ca.is_some());
     let files = [&certificate, &key, &ca].into_iter().flatten().cloned().collect();
@@ -181,12 +181,14 @@ mod tests {
 
     #[test]
     fn loading_fails_if_only_the_certificate_or_only_the_key_is_configured() {
-        let file = || Some(PathBuf::from("worker"));
+        let file = || Some(PathBuf::from("worker.pem"));
         for (certificate, key) in [(file(), None), (None, file())] {
             let files = TlsFiles { certificate, key, ca: Some("ca.pem".into()) };
             let refused = TlsClient::load(&files).expect_err("half a pair");
             let text = leasehold_types::with_causes(&refused);
             assert!(text.contains("worker") && text.contains("is missing"), "{text}");
         }
+        let files = TlsFiles { key: Some("-----BEGIN KEY".into()), ..TlsFiles::default() };
+        assert!(!TlsClient::load(&files).expect_err("half a pair").to_string().contains("BEGIN"));
     }
 }
