@@ -49,9 +49,7 @@ pub(crate) fn to_python(failure: impl Into<Failure>) -> PyErr {
     let Failure { error, message, metadata } = failure.into();
     let create: fn(Arguments) -> PyErr = match &error {
         Error::BadField(_) => return PyValueError::new_err(message),
-        Error::WaitOver(_) | Error::Refused(Refusal::Held { .. } | Refusal::InLockDelay { .. }) => {
-            python::Held::new_err
-        }
+        _ if error.is_held() => python::Held::new_err,
         Error::Lost(reason) if reason.store_refusal().is_some() => python::StaleToken::new_err,
         Error::Lost(_) | Error::Refused(Refusal::Ended { .. } | Refusal::NotHolder { .. }) => {
             python::LeaseLost::new_err

@@ -105,6 +105,12 @@ impl Error {
         (reason, exit_code)
     }
 
+    /// Whether an acquire failed because the resource was not free: another claim holds it, a
+    /// lock-delay blocks it, or the wait is over.
+    pub fn is_held(&self) -> bool {
+        matches!(self.reason(), "HELD" | "IN_LOCK_DELAY" | "WAIT_OVER")
+    }
+
     /// Whether this is a transient fault, which can resolve without an operator.
     pub const fn is_outage(&self) -> bool {
         matches!(self, Self::Fault(fault) if !matches!(fault, Fault::OtherCluster { .. }))

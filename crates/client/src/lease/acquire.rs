@@ -46,7 +46,7 @@ impl Client {
     /// # async fn example(client: Client) -> Result<(), Error> {
     /// match client.acquire("jobs/nightly").ttl(Duration::from_secs(10)).await {
     ///     Ok(lease) => println!("acquired with token {}", lease.token()),
-    ///     Err(Error::Refused(types::Refusal::Held { .. })) => println!("already held"),
+    ///     Err(error) if error.is_held() => println!("already held"),
     ///     Err(error) => return Err(error),
     /// }
     /// # Ok(()) }

@@ -190,6 +190,7 @@ async fn acquire_all_does_not_start_over_after_its_wait_limit() {
     clock.suspend(TTL * 95 / 100);
     let error = within(all).await.unwrap_err();
     assert_eq!((error.reason(), error.metadata()["resource"].as_str()), ("WAIT_OVER", "a"));
+    assert!(error.is_held());
     assert!(cluster.is_free("a") && cluster.is_free("b"));
 }
 
