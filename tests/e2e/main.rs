@@ -25,6 +25,7 @@ mod other_cluster;
 mod procedures;
 mod recipes;
 mod restore;
+mod rust_applications;
 mod security;
 mod signals;
 mod store_lifecycle;

@@ -50,6 +50,8 @@
 //! * A job that many hosts start and one completes: [`FencedStore::once`].
 //! * Storage that cannot check tokens: [`AcquireBuilder::lock_delay`].
 //!
+//! To test an application against a real cluster, see [`testing`].
+//!
 //! # States of a lease
 //!
 //! * [`LeaseState::Held`]: the lease is valid, and the cluster answers renewals.
@@ -144,6 +146,7 @@ mod lease;
 mod random;
 mod recipes;
 mod store;
+pub mod testing;
 #[cfg(test)]
 mod tests;
 mod transport;
