@@ -1,4 +1,4 @@
-//! Tests `leasehold_client::testing`.
+//! Tests `leasehold_client::testing`, and runs the Rust examples of `docs/clients.md`.
 
 use std::process::Command;
 use std::time::Duration;
@@ -75,4 +75,82 @@ async fn each_kind_of_lease_can_be_taken_over_and_revoked() {
     cluster.revoke("revoked").await;
     expect_notice(&lease).await;
     assert!(lease.is_revoked());
+}
+
+#[rustfmt::skip]
+mod guide_with_run {
+    use std::time::Duration;
+
+    use leasehold_client::{Client, Error, StoreClient};
+
+    async fn report(client: &Client, store: &StoreClient, work: impl Future) -> Result<(), Error> {
+        let request = client.acquire("jobs/report").ttl(Duration::from_secs(10));
+        let result = request.run(async |lease| {
+            let fenced = store.fenced(lease); // adds the token to every write
+            fenced.put("status", "running").await?;
+            work.await; // cancelled before the lease ends
+            fenced.put("status", "done").await
+        });
+        match result.await {
+            Err(error) if error.is_held() => Ok(()), // another host runs the job
+            result => result.map(drop),
+        }
+    }
+
+    use leasehold_client::testing::Cluster;
+
+    pub(super)
+    async fn a_report_stops_when_it_loses_its_lease() {
+        let cluster = Cluster::start().await;
+        let (client, store) = (cluster.client(), cluster.store());
+
+        let taken_over = async { cluster.take_over("jobs/report").await.release().await };
+        assert!(matches!(report(&client, &store, taken_over).await, Err(Error::Lost(_))));
+
+        let cut_off = async {
+            cluster.cut_off(); // until `cluster.reconnect()`
+            std::future::pending::<()>().await;
+        };
+        assert!(matches!(report(&client, &store, cut_off).await, Err(Error::Lost(_))));
+    }
+}
+
+#[rustfmt::skip]
+mod guide_with_notice {
+    use leasehold_client::{Client, Error, StoreClient};
+
+    pub(super)
+    async fn report(client: &Client, store: &StoreClient, work: impl Future) -> Result<(), Error> {
+        let lease = client.acquire("jobs/report").await?;
+        let status = tokio::select! {
+            biased;
+            () = lease.notice() => "interrupted", // the lease ends soon
+            _ = work => "done",
+        };
+        store.fenced(&lease).put("status", status).await?;
+        lease.release().await // an error if the lease was lost
+    }
+}
+
+#[tokio::test]
+async fn the_examples_of_the_guide_work() {
+    if !is_in_child() {
+        return;
+    }
+    let words = |code: &str| code.replace("pub(super)", "").split_whitespace().collect::<String>();
+    let guide = include_str!("../../docs/clients.md").split("\n## Rust\n").nth(1).unwrap();
+    let section = guide.split("\n## ").next().unwrap().replace("#[tokio::test]", "");
+    let examples = Vec::from_iter(section.split("```rust,no_run").skip(1));
+    assert_eq!(examples.len(), 3);
+    for example in examples {
+        let code = example.split("```").next().unwrap();
+        assert!(words(include_str!("rust_applications.rs")).contains(&words(code)), "{code}");
+    }
+
+    guide_with_run::a_report_stops_when_it_loses_its_lease().await;
+    let cluster = Cluster::start().await;
+    let (client, store) = (cluster.client(), cluster.store());
+    guide_with_notice::report(&client, &store, async {}).await.unwrap();
+    let status = store.get("jobs/report", "status", None).await.unwrap();
+    assert_eq!(status.entry.unwrap().value, "done");
 }

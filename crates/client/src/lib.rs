@@ -21,6 +21,8 @@
 //! # }
 //! ```
 //!
+//! [`AcquireBuilder::run`] also cancels the work before the lease ends.
+//!
 //! # What is guaranteed
 //!
 //! While [`LeaseGuard::check`] returns `Ok`, the cluster has granted the resource to no other

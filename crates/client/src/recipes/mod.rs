@@ -2,4 +2,5 @@
 
 pub(crate) mod acquire_all;
 pub(crate) mod election;
+mod run;
 pub(crate) mod shards;
