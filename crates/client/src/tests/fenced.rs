@@ -189,7 +189,8 @@ async fn a_write_is_retried_on_a_new_stream_if_the_bearer_token_of_its_stream_wa
         store.inject_faults([fault]);
         within(fenced.append("k", "a")).await.unwrap();
     }
-    assert_eq!((store.value(), store.streams()), ("aa".into(), 3));
+    assert_eq!((store.value(), store.log().len()), ("aa".into(), 4));
+    assert!(store.streams() > 2);
 }
 
 #[tokio::test]

@@ -251,7 +251,7 @@ async fn a_lease_of_an_unknown_kind_is_listed_but_is_not_the_leader() {
     cluster.set_listed(vec![lease]);
     cluster.next_watch(vec![message(&[], 1)]);
     let client = Client::new(config).unwrap();
-    assert!(within(client.list("")).await.unwrap().resources[0].lease.is_some());
+    assert!(within(client.list("")).await.unwrap().resources.pop().unwrap().lease.is_some());
     assert_eq!(within(client.observe("r").next()).await, Ok(None));
 }
 
