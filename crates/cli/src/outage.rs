@@ -87,6 +87,15 @@ async fn outage(common: &Common) -> Option<Finding> {
 
 /// Replaces the message with the reason why no server responded.
 fn with_finding(failure: Failure, found: Finding) -> Failure {
+    // The diagnosis can time out on a busy machine. It must not hide the library's hint about TLS.
+    let names_setting =
+        |text: &str| ["LEASEHOLD_CA", "LEASEHOLD_CERT"].iter().any(|it| text.contains(it));
+    if found.reason == "NO_ANSWER"
+        && names_setting(&failure.message)
+        && !names_setting(&found.remedy)
+    {
+        return failure;
+    }
     let doubt = if failure.may_have_applied { ". The request may have taken effect" } else { "" };
     wrong_server_failure(&found)
         .unwrap_or(Failure { message: format!("{found}{doubt}"), ..failure })
@@ -101,9 +110,21 @@ fn wrong_server_failure(found: &Finding) -> Option<Failure> {
 #[cfg(test)]
 mod tests {
     use leasehold_admin::{Error, Severity};
+    use leasehold_net::TlsRejection;
     use leasehold_types::Fault;
 
     use super::*;
+
+    #[test]
+    fn a_diagnosis_without_a_response_does_not_replace_a_hint_about_tls() {
+        let (server, problem, remedy) = Default::default();
+        let found =
+            Finding { severity: Severity::Down, reason: "NO_ANSWER", server, problem, remedy };
+        for rejection in [TlsRejection::PlainText, TlsRejection::UntrustedCertificate] {
+            let failure = Failure::from(Fault::Unreachable { why: rejection.to_string() });
+            assert_eq!(with_finding(failure.clone(), found.clone()), failure);
+        }
+    }
 
     #[test]
     fn a_diagnosis_still_says_whether_the_request_may_have_taken_effect() {
