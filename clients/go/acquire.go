@@ -156,7 +156,11 @@ func (l *Lease) endWork(hasSucceeded bool) error {
 		ctx, cancel = context.WithTimeout(ctx, left)
 		defer cancel()
 	}
-	loss := l.end(ctx, hasSucceeded)
+	how := byAbandon
+	if hasSucceeded {
+		how = byRelease
+	}
+	loss := l.end(ctx, how)
 	if loss != nil && !errors.Is(loss, ErrLost) {
 		l.client.config.Logger.Warn("leasehold: the work has finished, but the lease release is not confirmed",
 			"resource", l.resource, "error", loss)

@@ -24,18 +24,21 @@ type Client struct {
 	open      context.Context // ends when Close begins
 	beginStop context.CancelFunc
 	close     func() error
-	// claims counts each running Acquire, each lease, and each Cancel in flight. Close waits for them.
+	// claims counts each running Acquire, each lease, each Cancel in flight, and each log line of a lease. Close
+	// waits for them.
 	claims sync.WaitGroup
 	wake   chan struct{} // wakes the renewer
 
 	cancels semaphore
 	gets    semaphore // limits the observers' Get calls
 	feeds   feeds
+	pauses  pauseDetector
 
 	mu        sync.Mutex // may be locked while a Lease's mutex is held
 	leases    map[*Lease]struct{}
 	resources map[string]int // the number of leases on each resource
 	visitAt   clock.Moment   // when the renewer next scans the leases
+	stats     Stats          // without Held and MinRemaining
 }
 
 // New checks the configuration, and reads the files that it names. The client connects when it is first used. Call
@@ -76,7 +79,7 @@ func (c *Client) shutDown() error {
 	c.beginStop()
 	c.mu.Unlock()
 	for _, lease := range c.held() {
-		lease.lose("the client was closed")
+		lease.lose("the client was closed", byAbandon)
 	}
 	c.claims.Wait()
 	if !timeout.Stop() {

@@ -52,8 +52,8 @@ type Config struct {
 	// seconds of a change. Default: LEASEHOLD_BEARER_FILE.
 	BearerFile string
 
-	// Logger gets the warnings about failures that no call can return, such as an outage during an endless wait.
-	// Default: [slog.Default].
+	// Logger gets one line for each stop notice and each lost lease, with the cause. It also gets the warnings about
+	// failures that no call can return, such as an outage during an endless wait. Default: [slog.Default].
 	Logger *slog.Logger
 
 	transport http.RoundTripper // replaces the network in tests

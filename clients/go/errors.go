@@ -44,6 +44,7 @@ type Error struct {
 	Metadata map[string]string
 
 	retryAfter time.Duration
+	why        string // for NOTICE and LEASE_LOST: the message without the name of the lease
 }
 
 // Error returns the message.
@@ -69,6 +70,14 @@ func (e *Error) Is(kind error) bool {
 		return kind == ErrUnavailable
 	}
 	return false
+}
+
+// explanation returns why a lease has got a stop notice or was lost.
+func (e *Error) explanation() string {
+	if e.Is(ErrStaleToken) {
+		return "the store has refused its token: " + e.Message
+	}
+	return e.why
 }
 
 // isFault reports whether another attempt may get a definite response. Every other error is a refusal.

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"log/slog"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -41,6 +42,15 @@ func (s State) String() string {
 	return "lost"
 }
 
+// An ending says how a lease ends.
+type ending int
+
+const (
+	byLoss    ending = iota
+	byAbandon        // also by Client.Close
+	byRelease
+)
+
 // A Lease is the right to use a resource, until it is lost or released. It is safe for concurrent use.
 type Lease struct {
 	client       *Client
@@ -73,6 +83,13 @@ type Lease struct {
 	notice     *Error                    // nil before the notice
 	loss       *Error                    // nil while the lease is valid
 	release    *cancellation             // set if the application has ended the claim
+
+	// These fields explain a stop notice or a loss. They are also guarded by mu.
+	confirmedAt    clock.Reading // when the request that has set validUntil was sent
+	failures       faults        // of the renewals since then
+	failedAt       clock.Reading // when the latest failure was recorded
+	isLossRecorded bool
+	logged         <-chan struct{} // closed when the latest log line is written, or after logWaitMax
 }
 
 func newLease(c *Client, request acquireRequest, options Options, granted *attempt[acquireResponse]) *Lease {
@@ -123,12 +140,11 @@ func (l *Lease) String() string { return fmt.Sprintf("%s with token %d", l.fence
 //
 // The process can still pause after Check has returned. Only storage that checks [Lease.Token] stops a late write.
 func (l *Lease) Check() error {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.remaining(clock.Now()) == 0 {
-		return l.loss
+	if l.Remaining() > 0 {
+		return nil
 	}
-	return nil
+	l.awaitLog()
+	return l.loss // It never changes once it is set.
 }
 
 // Remaining returns how long the lease stays valid if no further renewal succeeds, or 0 if it is lost.
@@ -180,7 +196,7 @@ func (l *Lease) SetNote(ctx context.Context, note string) error {
 		method: "SetNote", deadline: time.Now().Add(c.config.Timeout), request: func() any { return request },
 	})
 	if failure := detailsOf(err); failure.Reason == "ENDED" {
-		l.lose(endedBy(failure))
+		l.lose(endedBy(failure), byLoss)
 		return l.Check()
 	}
 	return err
@@ -196,15 +212,16 @@ func (l *Lease) SetNote(ctx context.Context, note string) error {
 // After a store has refused the token, Release frees the resource as usual, and its error matches [ErrStaleToken].
 //
 // Only the first call of Release or [Lease.Abandon] has an effect. Later calls wait for the same result.
-func (l *Lease) Release(ctx context.Context) error { return l.end(ctx, true) }
+func (l *Lease) Release(ctx context.Context) error { return l.end(ctx, byRelease) }
 
 // Abandon is like [Lease.Release], but the lock-delay applies. Use it if a write to the storage may still be in flight.
-func (l *Lease) Abandon(ctx context.Context) error { return l.end(ctx, false) }
+func (l *Lease) Abandon(ctx context.Context) error { return l.end(ctx, byAbandon) }
 
-func (l *Lease) end(ctx context.Context, workStopped bool) error {
+func (l *Lease) end(ctx context.Context, how ending) error {
+	defer l.awaitLog()
 	l.mu.Lock()
 	if l.remainingClaim(clock.Now()) > 0 {
-		l.release = l.finish("this process has ended it", workStopped)
+		l.release = l.finish("this process has ended it", how)
 	}
 	release, loss := l.release, l.loss
 	l.mu.Unlock()
@@ -217,7 +234,11 @@ func (l *Lease) end(ctx context.Context, workStopped bool) error {
 	case err != nil || !release.hadEnded:
 		return err
 	}
-	return l.lostBecause("the cluster had ended it before the release")
+	loss = l.lostBecause("the cluster had ended it before the release")
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.recordLoss(loss)
+	return loss
 }
 
 // handOver marks the lease as delivered to the application, and starts Options.MaxHold. It returns false after a stop
@@ -245,12 +266,12 @@ func (l *Lease) discard(ctx context.Context) error {
 	return l.Release(ctx)
 }
 
-// lose marks the lease as lost and cancels its claim, unless that has already happened.
-func (l *Lease) lose(why string) {
+// lose invalidates the lease and cancels its claim, unless that has already happened.
+func (l *Lease) lose(why string, how ending) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if !l.isFinished {
-		l.finish(why, false)
+	if l.remainingClaim(clock.Now()) > 0 {
+		l.finish(why+l.causes(), how)
 	}
 }
 
@@ -260,14 +281,15 @@ func (l *Lease) loseToken(refusal *Error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.remaining(clock.Now())
-	l.markLost(refusal)
+	l.invalidate(refusal, byLoss)
 }
 
 // askToStop sends the stop notice. The renewals continue.
-func (l *Lease) askToStop(why string) {
+func (l *Lease) askToStop(why string, level slog.Level) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.giveNotice(l.noticeBecause(why))
+	l.remaining(clock.Now()) // If the lease's own notice is due, its reason says more.
+	l.giveNotice(why, level)
 }
 
 // readClock triggers the stop notice or the expiry, if either is due. It returns the notice, or nil.
@@ -294,33 +316,26 @@ func (l *Lease) remainingClaim(now clock.Reading) time.Duration {
 	}
 	left := l.validUntil.Remaining(now)
 	if left == 0 {
-		l.finish(l.whyNotRenewed(now), false)
+		l.finish(l.whyNotRenewed(now), byLoss)
 	} else if l.notice == nil && (left <= l.noticePeriod || l.renewUntil.Remaining(now) == 0) {
-		l.giveNotice(l.noticeBecause(l.whyNotRenewed(now)))
+		l.giveNotice(l.whyNotRenewed(now), slog.LevelWarn)
 	}
 	return left
 }
 
-func (l *Lease) whyNotRenewed(now clock.Reading) string {
-	if l.isRevoked {
-		return "an operator has revoked it"
+// giveNotice sends and logs the stop notice, unless the contexts have already ended. The caller holds l.mu.
+func (l *Lease) giveNotice(why string, level slog.Level) {
+	if l.notice != nil {
+		return
 	}
-	if l.renewUntil.Remaining(now) == 0 {
-		return fmt.Sprintf("its max_hold of %v has passed (Options.MaxHold)", l.options.MaxHold)
+	l.endContexts(l.noticeBecause(why))
+	if l.isInUse {
+		l.log(level, "leasehold: stop notice", l.notice)
 	}
-	return "no renewal was confirmed in time" + l.schedule.explanation()
 }
 
-func (l *Lease) noticeBecause(why string) *Error {
-	return newError("NOTICE", "the work on %s must stop: %s", l, why)
-}
-
-func (l *Lease) lostBecause(why string) *Error {
-	return newError("LEASE_LOST", "the lease on %s is over: %s", l, why)
-}
-
-// giveNotice ends the contexts of the lease. The first cause wins. The caller holds l.mu.
-func (l *Lease) giveNotice(cause *Error) {
+// endContexts ends the contexts of the lease. The first cause wins. The caller holds l.mu.
+func (l *Lease) endContexts(cause *Error) {
 	l.notice = cmp.Or(l.notice, cause)
 	for _, cancel := range l.cancels {
 		cancel(l.notice)
@@ -328,20 +343,24 @@ func (l *Lease) giveNotice(cause *Error) {
 	l.cancels = nil
 }
 
-// markLost marks the lease as permanently lost, and stops its renewals. The first cause wins. The caller holds l.mu.
-func (l *Lease) markLost(cause *Error) {
-	if l.loss == nil {
-		l.loss, l.renewUntil = cause, clock.Moment{}
-		l.giveNotice(cause)
-		close(l.lost)
+// invalidate makes the lease permanently invalid, and stops its renewals. The first cause wins. The caller holds l.mu.
+func (l *Lease) invalidate(cause *Error, how ending) {
+	if l.loss != nil {
+		return
 	}
+	if how == byLoss {
+		l.recordLoss(cause)
+	}
+	l.loss, l.renewUntil = cause, clock.Moment{}
+	l.endContexts(cause)
+	close(l.lost)
 }
 
-// finish marks the lease as lost, and only then tells the cluster. The caller holds l.mu.
-func (l *Lease) finish(why string, workStopped bool) *cancellation {
-	l.markLost(l.lostBecause(why))
+// finish invalidates the lease, and only then tells the cluster. The caller holds l.mu.
+func (l *Lease) finish(why string, how ending) *cancellation {
+	l.invalidate(l.lostBecause(why), how)
 	l.isFinished = true
-	skipsLockDelay := !l.isInUse || workStopped && l.options.HoldAtLeast == 0
+	skipsLockDelay := !l.isInUse || how == byRelease && l.options.HoldAtLeast == 0
 	defer l.client.forget(l)
 	return l.client.cancel(l.requestID, l.ttl, skipsLockDelay)
 }
@@ -354,7 +373,7 @@ func (l *Lease) finish(why string, workStopped bool) *cancellation {
 func (l *Lease) extend(sent clock.Reading, answer wireLease, now clock.Reading) bool {
 	if answer.IsRevoked {
 		l.isRevoked, l.renewUntil = true, clock.Moment{}
-		l.giveNotice(l.noticeBecause(l.whyNotRenewed(now)))
+		l.giveNotice("an operator has revoked it", slog.LevelWarn)
 	}
 	validFor := time.Duration(answer.ValidFor)/1001*999 - 2*time.Millisecond
 	if sent.Add(validFor).Remaining(now) <= l.validUntil.Remaining(now) {
@@ -363,6 +382,9 @@ func (l *Lease) extend(sent clock.Reading, answer wireLease, now clock.Reading) 
 	renewAfter := validFor - l.ttl*2/3
 	l.validUntil, l.overdueAt = sent.Add(validFor), sent.Add(renewAfter+l.ttl/6)
 	l.schedule = schedule{sendAt: sent.Add(renewAfter)}
+	if l.confirmedAt = sent; now.Since(l.failedAt) >= now.Since(sent) {
+		l.failures = faults{}
+	}
 	if answer.Proof != nil {
 		l.proof = answer.Proof
 	}

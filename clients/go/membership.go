@@ -112,7 +112,7 @@ func (w *shardWorker) followWorkers(ctx context.Context, lease *Lease, workers *
 	update := func(change func()) {
 		w.update(change)
 		if _, isListed := workers.members[lease.token]; !isListed {
-			lease.lose("the cluster has ended it")
+			lease.lose("the cluster has ended it", byLoss)
 		}
 	}
 	var watched *node // nil until the count has been checked

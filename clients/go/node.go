@@ -290,5 +290,5 @@ func (n *node) connectionError(err error) *Error {
 }
 
 func (n *node) silence(waited time.Duration) *Error {
-	return newError("OUTCOME_UNKNOWN", "%s has not responded for %v", n, waited.Round(time.Millisecond))
+	return newError("OUTCOME_UNKNOWN", "no response from %s for %v", n, waited.Round(time.Millisecond))
 }

@@ -20,10 +20,10 @@ const (
 
 // A schedule says when and where a lease is renewed next. A response that extends the lease resets it.
 type schedule struct {
-	sendAt clock.Moment
-	latest *renewal // nil before the first attempt
-	faults int
-	fault  *Error // the error of the latest attempt
+	sendAt    clock.Moment
+	latest    *renewal // nil before the first attempt
+	faults    int
+	hasFailed bool // whether the latest attempt has got an error
 }
 
 // A renewal is one attempt to renew some leases.
@@ -33,17 +33,6 @@ type renewal struct {
 	isRetry   bool
 	began     time.Time
 	leases    []*Lease
-}
-
-// explanation describes the latest attempt, as a suffix for an error message.
-func (s *schedule) explanation() string {
-	switch {
-	case s.fault != nil:
-		return "; " + s.fault.Message
-	case s.latest != nil:
-		return "; " + s.latest.link.node.silence(time.Since(s.latest.began)).Message
-	}
-	return ", because this process was paused"
 }
 
 // keep registers a new lease with the renewer. The caller must already be counted in c.claims, which Close waits for.
@@ -56,6 +45,9 @@ func (c *Client) keep(lease *Lease) error {
 	}
 	if !c.cluster.addLease(lease.clusterID) {
 		return newError("OTHER_CLUSTER", "the client has left the cluster %s, which granted %s", lease.clusterID, lease)
+	}
+	if len(c.leases) == 0 {
+		c.pauses.restart()
 	}
 	c.claims.Add(1)
 	c.leases[lease] = struct{}{}
@@ -110,6 +102,7 @@ func (c *Client) renewer() {
 		case <-c.wake:
 		case <-timer.C:
 		}
+		c.pauses.tick()
 		c.mu.Lock()
 		now := clock.Now()
 		wait := c.visitAt.Remaining(now)
@@ -156,8 +149,9 @@ func (c *Client) visit(now clock.Reading) time.Duration {
 		var previous *node
 		if latest := l.schedule.latest; latest != nil {
 			previous = latest.link.node
-			if l.schedule.fault == nil {
+			if !l.schedule.hasFailed {
 				latest.link.timedOut(timeout)
+				l.recordFailure(previous, previous.silence(timeout), now)
 			}
 		}
 		r := open[previous]
@@ -167,7 +161,7 @@ func (c *Client) visit(now clock.Reading) time.Duration {
 			open[previous], renewals = r, append(renewals, r)
 		}
 		r.leases = append(r.leases, l)
-		l.schedule.latest, l.schedule.fault, l.schedule.sendAt = r, nil, now.Add(timeout)
+		l.schedule.latest, l.schedule.hasFailed, l.schedule.sendAt = r, false, now.Add(timeout)
 		next = min(next, timeout)
 		l.mu.Unlock()
 	}
@@ -192,7 +186,9 @@ func (c *Client) renew(r *renewal) {
 		fault = newError("OUTCOME_UNKNOWN", "%s sent %d results for %d leases",
 			r.link.node, len(response.Results), len(r.leases))
 	}
-	if fault != nil {
+	if c.open.Err() != nil {
+		return
+	} else if fault != nil {
 		c.retry(r, fault)
 		return
 	}
@@ -202,13 +198,14 @@ func (c *Client) renew(r *renewal) {
 		switch result := &response.Results[i]; {
 		case l.remaining(now) == 0:
 		case result.Refused != nil:
-			l.finish(endedBy(result.Refused.decode()), false)
+			l.countFailure()
+			l.finish(endedBy(result.Refused.decode())+l.causes(), byLoss)
 		case result.Claim.Lease.Token != l.token:
 			// The cluster had forgotten the request id, and a late Acquire has made a new claim with it.
-			l.finish("another claim has replaced it", false)
+			l.finish("another claim has replaced it", byLoss)
 		case result.Claim.Lease.IsRevoked && !l.isInUse:
 			// AcquireAll still waits for another resource. It starts over when it finds this lease lost.
-			l.finish("an operator has revoked it", false)
+			l.finish("an operator has revoked it", byLoss)
 		case l.extend(sent, result.Claim.Lease, now):
 			next = min(next, l.schedule.sendAt.Remaining(now))
 		}
@@ -226,12 +223,13 @@ func (c *Client) retry(r *renewal, fault *Error) {
 	now, next, pause := clock.Now(), never, time.Duration(0)
 	for _, l := range r.leases {
 		l.mu.Lock()
-		if s := &l.schedule; s.latest == r {
+		if s := &l.schedule; s.latest == r && l.loss == nil {
 			if s.faults++; pause == 0 {
 				pause = backoff(s.faults, fault)
 			}
 			wait := min(pause, l.ttl/12)
-			s.fault, s.sendAt, next = fault, now.Add(wait), min(next, wait)
+			s.hasFailed, s.sendAt, next = true, now.Add(wait), min(next, wait)
+			l.recordFailure(r.link.node, fault, now)
 		}
 		l.mu.Unlock()
 	}

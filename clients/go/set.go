@@ -32,8 +32,8 @@ func (c *Client) AcquireAll(ctx context.Context, resources []string, options Opt
 }
 
 // acquireAll returns a lease for each resource. None of them has a stop notice.
-func (c *Client) acquireAll(ctx context.Context, resources []string, options Options) ([]*Lease, error) {
-	err := options.check()
+func (c *Client) acquireAll(ctx context.Context, resources []string, options Options) (granted []*Lease, err error) {
+	err = options.check()
 	for _, resource := range resources {
 		err = cmp.Or(err, checkText("the resource", resource))
 	}
@@ -45,6 +45,7 @@ func (c *Client) acquireAll(ctx context.Context, resources []string, options Opt
 	if isOpen {
 		c.claims.Add(1)
 		defer c.claims.Done()
+		c.stats.Waiting++
 	}
 	c.mu.Unlock()
 	if !isOpen {
@@ -53,7 +54,11 @@ func (c *Client) acquireAll(ctx context.Context, resources []string, options Opt
 	ctx, unbind := bind(ctx, c.open)
 	defer unbind()
 
-	for began := time.Now(); ; {
+	began := time.Now()
+	defer c.count(func(s *Stats) {
+		s.Waiting, s.Grants, s.WaitTime = s.Waiting-1, s.Grants+uint64(len(granted)), s.WaitTime+time.Since(began)
+	})
+	for {
 		leases, err := c.acquireEach(ctx, resources, options, began)
 		if err == nil && handOverAll(leases) {
 			return leases, nil

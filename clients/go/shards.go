@@ -199,15 +199,20 @@ func (w *shardWorker) update(change func()) {
 
 // rebalance moves the number of claims and shards towards the share. The caller holds w.mu.
 func (w *shardWorker) rebalance() {
-	share, why := w.share, "the shard moves to another worker"
-	if w.membership.Err() != nil {
-		share, why = 0, "its worker leaves the group: "+context.Cause(w.membership).Error()
+	share, why, level := w.share, "the shard moves to another worker", slog.LevelInfo
+	switch cause := context.Cause(w.membership); {
+	case errors.Is(cause, ErrNotice) || errors.Is(cause, ErrLost):
+		share, why, level = 0, "the lease of its worker ends: "+detailsOf(cause).explanation(), slog.LevelWarn
+	case w.err != nil:
+		share, why, level = 0, "its worker leaves the group: "+w.err.Error(), slog.LevelWarn
+	case cause != nil:
+		share, why = 0, "its worker leaves the group: "+cause.Error()
 	}
 	for len(w.claims)+len(w.shards) > share {
 		if len(w.claims) > 0 {
 			pop(&w.claims).cancel()
 		} else {
-			pop(&w.shards).askToStop(why)
+			pop(&w.shards).askToStop(why, level)
 		}
 	}
 	for len(w.claims) < min(share-len(w.shards), shardClaimsMax) {
@@ -267,7 +272,7 @@ func (w *shardWorker) runShard(membership context.Context, lease *Lease) {
 	case ctx.Err() == nil:
 		// The worker keeps the lease during the backoff, because its next claim would get the same slot immediately.
 		pause := w.recordFailure(lease.slot)
-		w.logger.Warn("leasehold: the work on a shard ended without a stop notice; restarting it after a backoff",
+		w.logger.Warn("leasehold: the work on a shard ended before it was asked to stop; restarting it after a backoff",
 			"shard", lease.slot, "backoff", pause, "error", err)
 		sleep(ctx, pause)
 	case errors.Is(context.Cause(ctx), ErrStaleToken):
@@ -279,7 +284,7 @@ func (w *shardWorker) runShard(membership context.Context, lease *Lease) {
 	case err == nil:
 		hasSucceeded = true
 	case !errors.Is(err, ctx.Err()) && !errors.Is(err, context.Cause(ctx)):
-		w.logger.Warn("leasehold: the work on a shard failed after the stop notice", "shard", lease.slot, "error", err)
+		w.logger.Warn("leasehold: the work on a shard failed after it was asked to stop", "shard", lease.slot, "error", err)
 	}
 }
 
@@ -290,7 +295,7 @@ func (w *shardWorker) onNotice(running context.Context, lease *Lease) {
 	w.rebalance()
 	w.mu.Unlock()
 	if sleep(running, lease.ttl) {
-		w.logger.Warn("leasehold: the work on a shard is still running one ttl after the stop notice; it must return when its context ends",
+		w.logger.Warn("leasehold: the work on a shard is still running one ttl after its notice; it must return when its context ends",
 			"shard", lease.slot)
 	}
 }

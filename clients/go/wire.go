@@ -200,7 +200,9 @@ func (w *wireError) decode() *Error {
 	if w.Code == "out_of_range" || w.Code == "invalid_argument" {
 		reason = "BAD_FIELD"
 	}
-	return &Error{cmp.Or(w.Reason, reason), w.Message, w.Metadata, time.Duration(w.RetryAfter)}
+	return &Error{
+		Reason: cmp.Or(w.Reason, reason), Message: w.Message, Metadata: w.Metadata, retryAfter: time.Duration(w.RetryAfter),
+	}
 }
 
 func isExclusive(kind string) bool { return kind == "" || kind == "LEASE_KIND_EXCLUSIVE" }

@@ -52,7 +52,7 @@ BUGS = [
     ),
     Bug("no-margin", 1, 1, "leave no margin", "lease.go", "/1001*999 - 2*time.Millisecond", ""),
     Bug("ignores-suspension", 1, 18, "succeeds after a suspension", "internal/clock/clock.go", "+ asleep", "+ 0*asleep"),
-    Bug("check-without-clock", 2, 18, "succeeds after a suspension", "lease.go", "if l.remaining(clock.Now()) == 0 {", "if l.loss != nil {"),
+    Bug("check-without-clock", 2, 18, "succeeds after a suspension", "lease.go", "if l.Remaining() > 0 {", "if l.loss == nil {"),
     Bug(
         "late-renewal-revives",
         2,
@@ -123,10 +123,10 @@ BUGS = [
         10,
         "succeeds while the rival holds",
         "lease.go",
-        "workStopped bool) error {\n",
-        "workStopped bool) error {\n_ = l.client.cancel(l.requestID, l.ttl, workStopped).wait(ctx)\n",
+        "how ending) error {\n",
+        "how ending) error {\n_ = l.client.cancel(l.requestID, l.ttl, how == byRelease).wait(ctx)\n",
     ),
-    Bug("work-stopped-after-loss", 10, 19, "'lost' must have 1 lock-delays", "lease.go", "whyNotRenewed(now), false)", "whyNotRenewed(now), true)"),
+    Bug("work-stopped-after-loss", 10, 19, "'lost' must have 1 lock-delays", "lease.go", "(now), byLoss)", "(now), byRelease)"),
     Bug("no-notice", 2, 26, "notice for 'early'", "lease.go", "left <= l.noticePeriod || ", ""),
     Bug(
         "no-renewal-after-notice",
@@ -159,7 +159,7 @@ BUGS = [
     Bug("counts-failing-worker", SHARDS, 45, "to take over", "roster.go", " || m.isFailing && !own.isFailing", ""),
     Bug("hides-full-quota", SHARDS, 46, "the word `failing`", "shards.go", "w.markFailing(time.Now().Add(failureMemory))", ""),
     Bug("checks-count-once", SHARDS, 38, "another count", "membership.go", "err == nil && watched == nil", "false"),
-    Bug("stop-is-loss", SHARDS, 39, "the shares [1, 1]", "shards.go", ".askToStop(why)", ".lose(why)"),
+    Bug("stop-is-loss", SHARDS, 39, "the shares [1, 1]", "shards.go", ".askToStop(why, level)", ".lose(why+level.String(), byLoss)"),
     Bug(
         "releases-hanging-work",
         SHARDS,

@@ -70,6 +70,8 @@ func main() {
 		case "suspend":
 			clock.Suspend(r.Duration * time.Millisecond)
 			answer(r, object{}, nil)
+		case "stats":
+			answer(r, stats(), nil)
 		case "close":
 			answer(r, object{}, client.Close())
 			return
@@ -136,6 +138,18 @@ func list(r request) {
 	answer(r, object{"resources": names}, err)
 }
 
+func stats() object {
+	s := client.Stats()
+	fields := object{
+		"held": s.Held, "waiting": s.Waiting, "grants": s.Grants, "losses": s.Losses, "failed_renewals": s.FailedRenewals,
+		"wait_time": s.WaitTime.Milliseconds(), "min_remaining": nil,
+	}
+	if s.Held > 0 {
+		fields["min_remaining"] = s.MinRemaining.Milliseconds()
+	}
+	return fields
+}
+
 func useLease(r request) {
 	found, _ := leases.Load(r.Of)
 	switch lease, ctx := found.(*leasehold.Lease), context.Background(); r.Op {
@@ -161,7 +175,9 @@ func observe(r request) {
 			write(object{"event": "unavailable", "of": r.ID, "message": err.Error()})
 			continue
 		} else if err != nil {
-			log.Print(err)
+			event := describe(err)
+			event["event"], event["of"] = "failed", r.ID
+			write(event)
 			return
 		}
 		event := object{"event": "leader", "of": r.ID, "token": nil, "note": nil}
@@ -173,19 +189,24 @@ func observe(r request) {
 }
 
 func answer(r request, fields object, err error) {
-	var details *leasehold.Error
-	switch {
-	case errors.Is(err, leasehold.ErrLost):
-		fields = object{"error": "LOST", "message": err.Error()}
-	case errors.Is(err, context.Canceled):
-		fields = object{"error": "CANCELLED", "message": err.Error()}
-	case errors.As(err, &details):
-		fields = object{"error": details.Reason, "message": err.Error()}
-	case err != nil:
-		log.Fatalf("unknown error kind: %v", err)
+	if err != nil {
+		fields = describe(err)
 	}
 	fields["id"] = r.ID
 	write(fields)
+}
+
+func describe(err error) object {
+	var details *leasehold.Error
+	switch {
+	case errors.Is(err, leasehold.ErrLost):
+		return object{"error": "LOST", "message": err.Error()}
+	case errors.Is(err, context.Canceled):
+		return object{"error": "CANCELLED", "message": err.Error()}
+	case !errors.As(err, &details):
+		log.Fatalf("unknown error kind: %v", err)
+	}
+	return object{"error": details.Reason, "message": err.Error()}
 }
 
 func write(message object) {
