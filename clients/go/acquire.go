@@ -220,7 +220,8 @@ func (c *Client) acquire(ctx context.Context, resource string, options Options, 
 			return nil, c.mentionOwnLease(resource, c.waitOver(ctx, resource, options.Wait))
 		case failure.Reason == "HELD":
 			return nil, c.mentionOwnLease(resource, failure)
-		case (why == "released" || why == "forced") && overdue < 0: // An operator has already ended the new lease.
+		case failure.Reason == "ENDED" && !hasExpired && why != "cancelled" && overdue < 0:
+			// An operator has already ended the new lease, or a newer server has.
 		case hasExpired && overdue < c.config.Timeout:
 		case hasExpired:
 			return nil, newError("OUTCOME_UNKNOWN", "the grant of %s expired or was revoked before it arrived", resource)
@@ -326,8 +327,8 @@ func (c *Client) refresh(ctx context.Context, lease *Lease, deadline time.Time) 
 		}
 		results := renewed.response.Results
 		switch {
-		case len(results) == 1 && results[0].Refused != nil:
-			return results[0].Refused.decode()
+		case len(results) == 1 && results[0].failure() != nil:
+			return results[0].failure()
 		case len(results) != 1 || results[0].Claim.Lease.Token != lease.token:
 			return newError("OUTCOME_UNKNOWN", "the grant of %s ended before it arrived", lease.resource)
 		}

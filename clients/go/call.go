@@ -214,7 +214,7 @@ func (f *faults) summary(call *call) *Error {
 	}
 	latest := f.last[len(f.last)-1]
 	summary := join(latest.Reason, call.method+" got no definite answer", f.last)
-	summary.Metadata = latest.Metadata
+	summary.Metadata, summary.isTransient = latest.Metadata, latest.isTransient
 	if call.unsettled > 0 {
 		summary.Reason, summary.Metadata = "OUTCOME_UNKNOWN", nil
 	}

@@ -35,7 +35,7 @@ var (
 type Error struct {
 	// Reason is the stable name of the error, such as HELD, BAD_FIELD, NOT_ALLOWED or OTHER_CLUSTER. The files
 	// lease.proto and store.proto list the reasons of the servers. The client adds NOTICE, LEASE_LOST, CLOSED,
-	// UNREACHABLE and BAD_CERTIFICATE.
+	// UNREACHABLE and BAD_CERTIFICATE. A newer server can send further reasons.
 	Reason string
 	// Message is a human-readable description.
 	Message string
@@ -43,8 +43,10 @@ type Error struct {
 	// be nil.
 	Metadata map[string]string
 
-	retryAfter time.Duration
-	why        string // for NOTICE and LEASE_LOST: the message without the name of the lease
+	retryAfter  time.Duration
+	isTransient bool   // whether a server's error matches ErrUnavailable, even if this client does not know its reason
+	isUnsettled bool   // whether a server's error leaves open that the attempt had an effect
+	why         string // for NOTICE and LEASE_LOST: the message without the name of the lease
 }
 
 // Error returns the message.
@@ -69,7 +71,7 @@ func (e *Error) Is(kind error) bool {
 		"OUTCOME_UNKNOWN", "STORAGE", "DATABASE":
 		return kind == ErrUnavailable
 	}
-	return false
+	return e.isTransient && kind == ErrUnavailable
 }
 
 // explanation returns why a lease has got a stop notice or was lost.
@@ -91,7 +93,7 @@ func (e *Error) isConflict() bool {
 }
 
 // mayBeApplied reports whether the attempt may have had an effect.
-func (e *Error) mayBeApplied() bool { return e.Reason == "OUTCOME_UNKNOWN" || e.Reason == "STORAGE" }
+func (e *Error) mayBeApplied() bool { return e.Reason == "OUTCOME_UNKNOWN" || e.isUnsettled }
 
 func newError(reason, format string, values ...any) *Error {
 	return &Error{Reason: reason, Message: fmt.Sprintf(format, values...)}

@@ -71,7 +71,7 @@ func (d *pauseDetector) since(moment clock.Reading) (total time.Duration) {
 // recordFailure records that a renewal got an error, or no response in time. The caller holds l.mu.
 func (l *Lease) recordFailure(n *node, failure *Error, now clock.Reading) {
 	if !strings.Contains(failure.Message, n.String()) {
-		failure = newError(failure.Reason, "%s: %s (%s)", n, failure.Message, failure.Reason)
+		failure = &Error{Message: n.quote(failure)}
 	}
 	l.failures.add(n, failure)
 	l.failedAt = now

@@ -224,6 +224,10 @@ func (f *FencedStore) send(ctx context.Context, write *call, request storeReques
 	case !isOwn || failure.Is(ErrClosed):
 	case failure.Reason == "VERSION_MISMATCH" || failure.Reason == "VALUE_TOO_LARGE":
 		// These refusals consume the sequence number, so all attempts get the same response.
+	case write.unsettled > 0 && failure.isUnsettled:
+		// The error keeps its reason, and matches ErrUnavailable, because callers recognise an unknown outcome by that.
+		unknown := *failure
+		unknown.isTransient, err = true, &unknown
 	case write.unsettled > 0 && !failure.Is(ErrUnavailable):
 		err = newError("OUTCOME_UNKNOWN", "a write got no response, and its retry was refused: %s", failure.Message)
 	case write.unsettled == 0 && failure.isFault():

@@ -270,9 +270,14 @@ func (n *node) serverError(sent *wireError) *Error {
 	if failure.Reason == "OTHER_CLUSTER" {
 		n.cluster.recordCluster(n, failure.Metadata["found"])
 	} else if failure.isFault() {
-		failure.Message = n.String() + ": " + failure.Message
+		failure.Message = n.quote(failure)
 	}
 	return failure
+}
+
+// quote returns the message of an error that the node has sent, with its address and the reason.
+func (n *node) quote(sent *Error) string {
+	return fmt.Sprintf("%s: %s (%s)", n, sent.Message, sent.Reason)
 }
 
 // connectionError converts a connection error.

@@ -33,6 +33,7 @@ type renewal struct {
 	isRetry   bool
 	began     time.Time
 	leases    []*Lease
+	backoff   time.Duration // after a failure; the same for all leases, so that they are retried together
 }
 
 // keep registers a new lease with the renewer. The caller must already be counted in c.claims, which Close waits for.
@@ -189,17 +190,23 @@ func (c *Client) renew(r *renewal) {
 	if c.open.Err() != nil {
 		return
 	} else if fault != nil {
-		c.retry(r, fault)
-		return
+		c.cluster.surveySoon()
+		response.Results = make([]renewResult, len(r.leases))
 	}
-	now, next := clock.Now(), never
+	now, next, isConfirmed := clock.Now(), never, false
 	for i, l := range r.leases {
+		result, failure := &response.Results[i], fault
+		if failure == nil {
+			failure = result.failure()
+		}
 		l.mu.Lock()
-		switch result := &response.Results[i]; {
+		switch {
 		case l.remaining(now) == 0:
-		case result.Refused != nil:
+		case fault == nil && failure != nil && failure.Reason == "ENDED":
 			l.countFailure()
-			l.finish(endedBy(result.Refused.decode())+l.causes(), byLoss)
+			l.finish(endedBy(failure)+l.causes(), byLoss)
+		case failure != nil:
+			next = min(next, l.retry(r, failure, now))
 		case result.Claim.Lease.Token != l.token:
 			// The cluster had forgotten the request id, and a late Acquire has made a new claim with it.
 			l.finish("another claim has replaced it", byLoss)
@@ -207,31 +214,28 @@ func (c *Client) renew(r *renewal) {
 			// AcquireAll still waits for another resource. It starts over when it finds this lease lost.
 			l.finish("an operator has revoked it", byLoss)
 		case l.extend(sent, result.Claim.Lease, now):
-			next = min(next, l.schedule.sendAt.Remaining(now))
+			next, isConfirmed = min(next, l.schedule.sendAt.Remaining(now)), true
 		}
 		l.mu.Unlock()
 	}
-	if next != never && r.isRetry {
+	if isConfirmed && r.isRetry {
 		c.cluster.prefer(r.link.node)
 	}
 	c.visitBy(now.Add(next))
 }
 
-// retry schedules the next attempt after a fault, for the leases that have no later attempt yet.
-func (c *Client) retry(r *renewal, fault *Error) {
-	c.cluster.surveySoon()
-	now, next, pause := clock.Now(), never, time.Duration(0)
-	for _, l := range r.leases {
-		l.mu.Lock()
-		if s := &l.schedule; s.latest == r && l.loss == nil {
-			if s.faults++; pause == 0 {
-				pause = backoff(s.faults, fault)
-			}
-			wait := min(pause, l.ttl/12)
-			s.hasFailed, s.sendAt, next = true, now.Add(wait), min(next, wait)
-			l.recordFailure(r.link.node, fault, now)
-		}
-		l.mu.Unlock()
+// retry schedules the next attempt after a failed one, unless it has already begun. It returns the time until that
+// attempt. The caller holds l.mu.
+func (l *Lease) retry(r *renewal, failure *Error, now clock.Reading) time.Duration {
+	s := &l.schedule
+	if s.latest != r {
+		return never
 	}
-	c.visitBy(now.Add(next))
+	l.recordFailure(r.link.node, failure, now)
+	if s.faults++; r.backoff == 0 {
+		r.backoff = backoff(s.faults, failure)
+	}
+	wait := min(r.backoff, l.ttl/12)
+	s.hasFailed, s.sendAt = true, now.Add(wait)
+	return wait
 }

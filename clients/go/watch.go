@@ -36,7 +36,7 @@ func (w *watcher) run(ctx context.Context) {
 			return
 		case !time.Now().Before(w.deadline):
 			failure := newError(fault.Reason, "the observer cannot follow %s: %s", w.resource, fault.Message)
-			failure.Metadata = fault.Metadata
+			failure.Metadata, failure.isTransient = fault.Metadata, true
 			w.report(observation{err: failure})
 			w.restartTimeout()
 		case time.Since(began) > time.Second:
@@ -101,7 +101,7 @@ func (w *watcher) follow(ctx context.Context) error {
 }
 
 // follows reports whether a lease of this kind is the only holder of the watched name.
-func (w *watcher) follows(kind string) bool {
+func (w *watcher) follows(kind enum) bool {
 	return isExclusive(kind) || slotSuffix.MatchString(w.resource)
 }
 
@@ -114,7 +114,7 @@ func (w *watcher) reportEvents(message watchResponse) {
 }
 
 // holder returns the lease after the event, or the zero Holder if it has ended. Events of queued claims are ignored.
-// So is a revocation, because the lease is still held.
+// So is a revocation, because the lease is still held, and so are the kinds that this client does not know.
 func (e wireEvent) holder() (holder Holder, isChange bool) {
 	switch e.Kind {
 	case "EVENT_KIND_GRANTED", "EVENT_KIND_NOTE_SET":

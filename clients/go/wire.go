@@ -4,8 +4,9 @@ package leasehold
 // struct tags, because encoding/json matches field names case-insensitively.
 
 import (
-	"cmp"
+	"bytes"
 	"fmt"
+	"slices"
 	"time"
 )
 
@@ -49,6 +50,14 @@ func (d *duration) UnmarshalText(text []byte) error {
 	return err
 }
 
+// An enum is the name of a value, or its number if the sender does not know the name.
+type enum string
+
+func (e *enum) UnmarshalJSON(text []byte) error {
+	*e = enum(bytes.Trim(text, `"`))
+	return nil
+}
+
 type acquireRequest struct {
 	Resource    string   `json:"resource"`
 	Holder      string   `json:"holder"`
@@ -73,7 +82,7 @@ type wireLease struct {
 	TTL       duration `json:"ttl"`
 	ValidFor  duration `json:"validFor"`
 	Proof     []byte   `json:"proof"`
-	Kind      string   `json:"kind"`
+	Kind      enum     `json:"kind"`
 	Slot      int      `json:"slot"`
 	Slots     int      `json:"slots"`
 	FencedAs  string   `json:"fencedAs"`
@@ -86,12 +95,25 @@ type renewRequest struct {
 }
 
 type renewResponse struct {
-	Results []struct {
-		Claim struct {
-			Lease wireLease `json:"lease"`
-		} `json:"claim"`
-		Refused *wireError `json:"refused"`
-	} `json:"results"`
+	Results []renewResult `json:"results"`
+}
+
+type renewResult struct {
+	Claim struct {
+		Lease   wireLease `json:"lease"`
+		Waiting *struct{} `json:"waiting"`
+	} `json:"claim"`
+	Refused *wireError `json:"refused"`
+}
+
+// failure returns why the claim was not renewed, or nil. Only the reason ENDED means that the claim has ended.
+func (r *renewResult) failure() *Error {
+	if r.Refused != nil {
+		return r.Refused.decode()
+	} else if r.Claim.Lease.Token == 0 && r.Claim.Waiting == nil {
+		return newError("OUTCOME_UNKNOWN", "the renewal has a result that this client does not know; upgrade the client")
+	}
+	return nil
 }
 
 type cancelRequest struct {
@@ -150,14 +172,16 @@ type watchResponse struct {
 }
 
 type wireEvent struct {
-	Kind, LeaseKind, Resource, Holder, Note string
-	Token                                   uint64 `json:",string"`
-	Slot                                    int
+	Kind, LeaseKind        enum
+	Resource, Holder, Note string
+	Token                  uint64 `json:",string"`
+	Slot                   int
 }
 
 type statusResponse struct {
-	ClusterID, Role string
-	Members         []struct{ ClientAddress string }
+	ClusterID string
+	Role      enum
+	Members   []struct{ ClientAddress string }
 }
 
 // A storeRequest has the fields of the store's Write, Get and List. Each method uses some of them.
@@ -187,22 +211,33 @@ type wireEntry struct {
 }
 
 type wireError struct {
-	Code            any // a name, but a number in the result of a renewal
+	Code            enum // a name, but a number in the result of a renewal
 	Reason, Message string
 	Metadata        map[string]string
 	RetryAfter      duration
 }
 
-// decode converts the error. An error without a reason becomes OUTCOME_UNKNOWN, or BAD_FIELD if the node could not read
-// the request.
-func (w *wireError) decode() *Error {
-	reason := "OUTCOME_UNKNOWN"
-	if w.Code == "out_of_range" || w.Code == "invalid_argument" {
-		reason = "BAD_FIELD"
-	}
-	return &Error{
-		Reason: cmp.Or(w.Reason, reason), Message: w.Message, Metadata: w.Metadata, retryAfter: time.Duration(w.RetryAfter),
-	}
+// faultCodes are the status codes after which another attempt can succeed, by name and by number.
+var faultCodes = []enum{
+	"canceled", "1", "unknown", "2", "deadline_exceeded", "4", "internal", "13", "unavailable", "14", "data_loss", "15",
 }
 
-func isExclusive(kind string) bool { return kind == "" || kind == "LEASE_KIND_EXCLUSIVE" }
+// decode converts the error. It classifies the error by its code and metadata, because a newer server can send a reason
+// that this client does not know. An error without a reason becomes OUTCOME_UNKNOWN, or BAD_FIELD if the node could not
+// read the request.
+func (w *wireError) decode() *Error {
+	e := &Error{Reason: w.Reason, Message: w.Message, Metadata: w.Metadata, retryAfter: time.Duration(w.RetryAfter)}
+	switch {
+	case w.Reason != "":
+		e.isUnsettled = w.Metadata["applied"] != "no"
+		// A grace period can last for hours, so Acquire retries it only within its wait.
+		e.isTransient = slices.Contains(faultCodes, w.Code) || !e.isUnsettled && w.RetryAfter > 0 && w.Reason != "GRACE_PERIOD"
+	case w.Code == "out_of_range" || w.Code == "invalid_argument":
+		e.Reason = "BAD_FIELD"
+	default:
+		e.Reason = "OUTCOME_UNKNOWN"
+	}
+	return e
+}
+
+func isExclusive(kind enum) bool { return kind == "" || kind == "LEASE_KIND_EXCLUSIVE" }
