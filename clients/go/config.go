@@ -1,21 +1,16 @@
 package leasehold
 
 import (
-	"bytes"
 	"cmp"
-	"context"
 	"crypto/tls"
-	"crypto/x509"
 	"fmt"
 	"log/slog"
-	"maps"
 	"net"
 	"net/http"
 	"os"
 	"path/filepath"
 	"strconv"
 	"strings"
-	"sync/atomic"
 	"time"
 )
 
@@ -45,11 +40,13 @@ type Config struct {
 	Timeout time.Duration
 
 	// TLS encrypts all connections. Default: TLS if LEASEHOLD_CA points to the nodes' CA certificate, with the client's
-	// certificate in LEASEHOLD_CERT and LEASEHOLD_KEY. The client reloads these files within two seconds of a change.
+	// certificate in LEASEHOLD_CERT and LEASEHOLD_KEY. The client reloads these files within two seconds of a change,
+	// unless the new ones are invalid or expired. An open connection keeps its certificate until a server refuses it.
 	TLS *tls.Config
 
 	// BearerFile is the path of a file with a bearer token, which needs TLS. The client reloads the file within two
-	// seconds of a change. Default: LEASEHOLD_BEARER_FILE.
+	// seconds of a change, and immediately if a server refuses the token. It then retries with the new token, so a
+	// rotation causes no error. Default: LEASEHOLD_BEARER_FILE.
 	BearerFile string
 
 	// Logger gets one line for each stop notice and each lost lease, with the cause. It also gets the warnings about
@@ -113,83 +110,4 @@ func defaultHolder() string {
 		return text[:min(len(text), 60)]
 	}
 	return fmt.Sprintf("%s/%d/%s", short(host), os.Getpid(), short(filepath.Base(program)))
-}
-
-// credentials are the TLS settings and the bearer token of a client. Their files can change at any time.
-type credentials struct {
-	ca, cert, key, bearerFile string // paths, or empty
-
-	contents map[string][]byte // the contents of the loaded files, by path
-	tls      atomic.Pointer[tls.Config]
-	bearer   atomic.Pointer[string]
-}
-
-func loadCredentials(config Config) (*credentials, error) {
-	c := &credentials{bearerFile: cmp.Or(config.BearerFile, os.Getenv("LEASEHOLD_BEARER_FILE"))}
-	if config.TLS == nil {
-		c.ca, c.cert, c.key = os.Getenv("LEASEHOLD_CA"), os.Getenv("LEASEHOLD_CERT"), os.Getenv("LEASEHOLD_KEY")
-	}
-	switch secret := cmp.Or(c.bearerFile, c.cert, c.key); {
-	case secret != "" && config.TLS == nil && c.ca == "":
-		return nil, newError("BAD_FIELD", "%s needs TLS; set Config.TLS or LEASEHOLD_CA", secret)
-	case (c.cert == "") != (c.key == ""):
-		return nil, newError("BAD_FIELD", "LEASEHOLD_CERT and LEASEHOLD_KEY must be set together")
-	}
-	c.tls.Store(config.TLS.Clone())
-	if err := c.read(); err != nil {
-		return nil, newError("BAD_FIELD", "%v", err)
-	}
-	return c, nil
-}
-
-// read loads the files, and applies them only if all are valid.
-func (c *credentials) read() error {
-	contents := map[string][]byte{}
-	for _, path := range []string{c.ca, c.cert, c.key, c.bearerFile} {
-		if path == "" {
-			continue
-		}
-		content, err := os.ReadFile(path)
-		if err != nil {
-			return err
-		}
-		contents[path] = content
-	}
-	if maps.EqualFunc(contents, c.contents, bytes.Equal) {
-		return nil
-	}
-	token := strings.TrimSpace(string(contents[c.bearerFile]))
-	if c.bearerFile != "" && (token == "" || strings.ContainsFunc(token, isNotGraphic)) {
-		return fmt.Errorf("%s has no bearer token; allowed: one word of ASCII", c.bearerFile)
-	}
-	if c.ca != "" {
-		config := &tls.Config{RootCAs: x509.NewCertPool()}
-		if !config.RootCAs.AppendCertsFromPEM(contents[c.ca]) {
-			return fmt.Errorf("%s (LEASEHOLD_CA) has no certificate in PEM format", c.ca)
-		}
-		if c.cert != "" {
-			pair, err := tls.X509KeyPair(contents[c.cert], contents[c.key])
-			if err != nil {
-				return fmt.Errorf("%s and %s are not a valid certificate and key pair: %w", c.cert, c.key, err)
-			}
-			config.Certificates = []tls.Certificate{pair}
-		}
-		c.tls.Store(config)
-	}
-	if token != "" {
-		c.bearer.Store(&token)
-	}
-	c.contents = contents
-	return nil
-}
-
-// reload reads the files every second. It has its own goroutine, so that a slow disk does not delay renewals.
-func (c *credentials) reload(ctx context.Context, logger *slog.Logger) {
-	for failed := false; len(c.contents) > 0 && sleep(ctx, time.Second); {
-		err := c.read()
-		if err != nil && !failed {
-			logger.Warn("leasehold: cannot reload the credentials; keeping the old ones", "error", err)
-		}
-		failed = err != nil
-	}
 }

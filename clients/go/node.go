@@ -56,10 +56,12 @@ type link struct {
 	transport *http.Transport
 	// rejection is why the server closed the latest connection immediately, which net/http does not report.
 	rejection atomic.Pointer[error]
+	tls       atomic.Pointer[tls.Config] // the settings of the latest connection
 
 	// Guarded by node.mu.
 	answeredAt time.Time
 	isSilent   bool
+	isRetired  bool // whether a server has refused its outdated certificate
 }
 
 func (n *node) String() string {
@@ -74,7 +76,7 @@ func (n *node) String() string {
 func (n *node) link(lane lane) *link {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if old := n.links[lane]; old == nil || old.isSilent {
+	if old := n.links[lane]; old == nil || old.isSilent || old.isRetired {
 		var protocols http.Protocols
 		protocols.SetUnencryptedHTTP2(true)
 		l := &link{node: n, lane: lane}
@@ -117,7 +119,9 @@ func (l *link) dial(context.Context, string, string) (net.Conn, error) {
 		return nil, dialError{err}
 	}
 	opened := raw
-	if config := n.cluster.credentials.tls.Load().Clone(); config != nil {
+	if current := n.cluster.credentials.tls.Load(); current != nil {
+		l.tls.Store(current)
+		config := current.Clone()
 		host, _, _ := net.SplitHostPort(n.name) // isAddress has validated the name.
 		config.ServerName, config.NextProtos = cmp.Or(config.ServerName, host), []string{"h2"}
 		encrypted := tls.Client(raw, config)
@@ -176,7 +180,7 @@ func (l *link) finished(isAnswered bool) {
 	n := l.node
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if isAnswered {
+	if isAnswered && !l.isRetired {
 		l.answeredAt, l.isSilent = time.Now(), false
 		n.use(l)
 	} else if n.links[l.lane] != l {
@@ -185,15 +189,17 @@ func (l *link) finished(isAnswered bool) {
 }
 
 // post makes one attempt of a unary call, and decodes the response into response. With a clusterID, only a node of that
-// cluster accepts it. The node's timeout is limit, and the client's is a quarter longer.
-func (l *link) post(ctx context.Context, method, clusterID string, limit time.Duration, request, response any) *Error {
-	ctx, cancel := context.WithTimeout(ctx, limit+limit/4)
+// cluster accepts it. The node's timeout is limit, and the client's is a quarter longer. After a rotation of the
+// credentials, the attempt starts again.
+func (l *link) post(parent context.Context, method, clusterID string, limit time.Duration, request, response any) *Error {
+	ctx, cancel := context.WithTimeout(parent, limit+limit/4)
 	defer cancel()
 	header := http.Header{
 		"Content-Type":       {"application/json"},
 		"Connect-Timeout-Ms": {strconv.FormatInt(max(limit.Milliseconds(), 1), 10)},
 	}
-	body, failure := l.send(ctx, method, clusterID, header, encode(request))
+	bearer := *l.node.cluster.credentials.bearer.Load()
+	body, failure := l.send(ctx, method, clusterID, bearer, header, encode(request))
 	if failure == nil {
 		failure = l.read(body, response)
 	}
@@ -202,19 +208,22 @@ func (l *link) post(ctx context.Context, method, clusterID string, limit time.Du
 		failure = l.node.silence(limit)
 	}
 	l.finished(failure == nil || !failure.isFault())
+	if next := l.afterRotation(failure, bearer); next != nil {
+		return next.post(parent, method, clusterID, limit, request, response)
+	}
 	return failure
 }
 
 // send returns the body of a successful response. The caller must close it.
-func (l *link) send(ctx context.Context, method, clusterID string, header http.Header, body []byte) (
+func (l *link) send(ctx context.Context, method, clusterID, bearer string, header http.Header, body []byte) (
 	io.ReadCloser, *Error,
 ) {
 	service := l.node.cluster.service
 	if clusterID != "" && service == leaseService {
 		header["Leasehold-Cluster-Id"] = []string{clusterID}
 	}
-	if token := l.node.cluster.credentials.bearer.Load(); token != nil {
-		header["Authorization"] = []string{"Bearer " + *token}
+	if bearer != "" {
+		header["Authorization"] = []string{"Bearer " + bearer}
 	}
 	open := func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(body)), nil }
 	request := http.Request{

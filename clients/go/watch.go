@@ -126,9 +126,23 @@ func (e wireEvent) holder() (holder Holder, isChange bool) {
 }
 
 // watch passes the messages of a watch to receive, and returns why the watch has ended. The timeout is for the first
-// message.
+// message. After a rotation of the credentials, the watch resumes without a gap.
 func (l *link) watch(
 	ctx context.Context, clusterID string, request watchRequest, timeout time.Duration, receive func(watchResponse),
+) (failure *Error) {
+	for l != nil {
+		bearer := *l.node.cluster.credentials.bearer.Load()
+		failure = l.stream(ctx, clusterID, bearer, request, timeout, func(message watchResponse) {
+			request.AfterRevision = max(request.AfterRevision, message.Revision)
+			receive(message)
+		})
+		l = l.afterRotation(failure, bearer)
+	}
+	return failure
+}
+
+func (l *link) stream(
+	ctx context.Context, clusterID, bearer string, request watchRequest, timeout time.Duration, receive func(watchResponse),
 ) (failure *Error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -143,7 +157,7 @@ func (l *link) watch(
 	content := encode(request)
 	envelope := append(binary.BigEndian.AppendUint32([]byte{0}, uint32(len(content))), content...)
 	header := http.Header{"Content-Type": {"application/connect+json"}}
-	body, failure := l.send(ctx, leaseService.path+"Watch", clusterID, header, envelope)
+	body, failure := l.send(ctx, leaseService.path+"Watch", clusterID, bearer, header, envelope)
 	if failure != nil {
 		return failure
 	}

@@ -167,8 +167,9 @@ type watchRequest struct {
 }
 
 type watchResponse struct {
-	Error  *wireError // only in the envelope that ends the stream
-	Events []wireEvent
+	Error    *wireError // only in the envelope that ends the stream
+	Events   []wireEvent
+	Revision uint64 `json:",string"`
 }
 
 type wireEvent struct {
