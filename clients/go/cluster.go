@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -41,6 +42,8 @@ type cluster struct {
 	transport   http.RoundTripper // nil outside tests
 	timeout     time.Duration
 	isPinned    bool
+	// hasResponded says that a server has sent an HTTP response, so the TLS settings were right.
+	hasResponded atomic.Bool
 
 	mu          sync.Mutex
 	id          string

@@ -9,8 +9,11 @@ import (
 	"encoding/pem"
 	"errors"
 	"fmt"
+	"io/fs"
 	"log/slog"
 	"os"
+	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -35,11 +38,36 @@ type file struct {
 	path    string // empty if it is not set
 }
 
+// read returns the contents. Its error has the path only if that cannot be a secret, which is often given by mistake.
 func (f file) read() ([]byte, error) {
 	if f.path == "" {
 		return nil, nil
 	}
-	return os.ReadFile(f.path)
+	content, err := os.ReadFile(f.path)
+	var failure *fs.PathError
+	switch {
+	case err == nil:
+		return content, nil
+	case errors.As(err, &failure) && !looksLikePath(f.path):
+		return nil, fmt.Errorf("%s must be the path of a file, not its contents: %w; the value is not shown, because it "+
+			"may be a secret", f.setting, failure.Err)
+	}
+	return nil, fmt.Errorf("%s: %w", f.setting, err)
+}
+
+var fileExtension = regexp.MustCompile(`\.[a-z]{1,5}$`)
+
+// looksLikePath reports whether the text ends in a file extension, or starts with a directory that exists.
+func looksLikePath(text string) bool {
+	if strings.ContainsAny(text, "\r\n") {
+		return false
+	}
+	for dir := filepath.Dir(text); dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
+		if _, err := os.Stat(dir); err == nil {
+			return true
+		}
+	}
+	return fileExtension.MatchString(text)
 }
 
 func loadCredentials(config Config) (*credentials, error) {
@@ -100,7 +128,8 @@ func (c *credentials) readTLS() error {
 		if err != nil {
 			return fmt.Errorf("%s and %s are not a valid certificate and key pair: %w", c.cert.path, c.key.path, err)
 		}
-		config.Certificates = []tls.Certificate{pair}
+		// With Certificates, crypto/tls would withhold a certificate of another CA, and the client would be anonymous.
+		config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil }
 	}
 	if err := c.checkDates(ca, cert); err != nil {
 		return err

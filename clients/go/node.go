@@ -26,7 +26,11 @@ const (
 	responseBytesMax = 16 << 20
 	// The first byte of a TLS alert. An HTTP/2 frame starts with 0.
 	tlsAlert = 0x15
+
+	certificateHint = "check that Config.TLS or LEASEHOLD_CERT has a client certificate that the server trusts, and that it has not expired"
 )
+
+var errServerUsesTLS = errors.New("the server uses TLS: set Config.TLS or LEASEHOLD_CA")
 
 // A lane is a traffic class with a dedicated connection. So renewals never wait behind other calls, and a node's
 // per-connection limits cannot stop them.
@@ -147,7 +151,7 @@ func (c *connection) Read(buffer []byte) (int, error) {
 		c.hasRead = true
 		rejection := err
 		if count > 0 && buffer[0] == tlsAlert {
-			rejection = errors.New("the server uses TLS; set Config.TLS or LEASEHOLD_CA")
+			rejection = errServerUsesTLS
 		}
 		if rejection != nil && !errors.Is(rejection, net.ErrClosed) {
 			c.link.rejection.Store(&rejection)
@@ -242,6 +246,7 @@ func (l *link) send(ctx context.Context, method, clusterID, bearer string, heade
 		}
 		return nil, l.node.connectionError(err)
 	}
+	l.node.cluster.hasResponded.Store(true)
 	if answer.StatusCode == http.StatusOK {
 		return answer.Body, nil
 	}
@@ -296,11 +301,19 @@ func (n *node) connectionError(err error) *Error {
 	case errors.As(err, new(*tls.CertificateVerificationError)):
 		return newError("BAD_CERTIFICATE", "%s: %v; check the CA in Config.TLS or LEASEHOLD_CA", n, err)
 	case errors.As(err, &network) && network.Op == "remote error":
-		return newError("BAD_CERTIFICATE", "%s: %v; check the certificate in Config.TLS or LEASEHOLD_CERT", n, err)
+		return newError("BAD_CERTIFICATE", "%s: %v; %s", n, err, certificateHint)
+	case errors.As(err, new(tls.RecordHeaderError)):
+		return newError("UNREACHABLE", "%s: %v; if the server does not use TLS, unset Config.TLS and LEASEHOLD_CA", n, err)
 	case errors.As(err, new(dialError)):
 		return newError("UNREACHABLE", "%s: %v", n, err)
+	case n.cluster.hasResponded.Load() || errors.Is(err, errServerUsesTLS):
+		return newError("OUTCOME_UNKNOWN", "%s: %v", n, err)
 	}
-	return newError("OUTCOME_UNKNOWN", "%s: %v", n, err)
+	// The server's TLS alert is lost if the client sees the closed connection first, or if a proxy drops the alert.
+	if n.cluster.credentials.tls.Load() == nil {
+		return newError("OUTCOME_UNKNOWN", "%s: %v; if %v", n, err, errServerUsesTLS)
+	}
+	return newError("OUTCOME_UNKNOWN", "%s: %v; %s", n, err, certificateHint)
 }
 
 func (n *node) silence(waited time.Duration) *Error {
