@@ -37,8 +37,9 @@ type Options struct {
 	// that is less.
 	TTL time.Duration
 
-	// Wait is how long to wait if the resource is held: 1 ms to [Forever]. Clients are served in FIFO order. A waiting
-	// client sends a new acquire every 24 h, which moves it to the back of the queue. Default: no wait.
+	// Wait is how long to wait if the resource is held: 1 ms to [Forever]. Clients are served in FIFO order. A client
+	// that is disconnected at its turn is skipped, and keeps its position until its claim expires. A waiting client sends
+	// a new acquire every 24 h, which moves it to the back of the queue. Default: no wait.
 	Wait time.Duration
 
 	// Notice is the time that the work gets to stop: 1 ms to a third of the ttl. If renewals fail, the lease's context

@@ -16,6 +16,8 @@ const (
 	hedgeMax = 5 * time.Second
 	// The time limit for one attempt, so that attempts do not pile up at an unresponsive node.
 	attemptMax = time.Minute
+	// The time until the second poll, while retrier.mayBeSkipped is set.
+	secondPollAfter = time.Second
 )
 
 // A call is a request with all its attempts. Retries are safe: claims have request ids, notes and writes have sequence
@@ -53,7 +55,7 @@ func run[T any](ctx context.Context, c *cluster, call *call) (*attempt[T], error
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	r := &retrier[T]{call: call, cluster: c, outcomes: make(chan *attempt[T])}
+	r := &retrier[T]{call: call, cluster: c, outcomes: make(chan *attempt[T]), mayBeSkipped: true}
 	timer := time.NewTimer(min(r.send(ctx), time.Until(call.deadline)))
 	defer timer.Stop()
 	for {
@@ -71,10 +73,13 @@ func run[T any](ctx context.Context, c *cluster, call *call) (*attempt[T], error
 			if a.failure == nil || !a.failure.isFault() {
 				return r.onResponse(a)
 			}
-			if a != r.latest || ctx.Err() != nil {
+			// If a poll ends before its deadline, grants may skip the claim until the next poll arrives.
+			isBrokenPoll := call.interval > 0 && a.failure.mayBeApplied() && !a.failure.isTimeout
+			r.mayBeSkipped = r.mayBeSkipped || isBrokenPoll
+			if a != r.latest && !isBrokenPoll || ctx.Err() != nil {
 				continue // The timeout of an earlier attempt has already caused a retry.
 			}
-			next, err = r.onFault(ctx, a.failure)
+			next, err = r.onFault(ctx, a.link.node, a.failure)
 		}
 		if err != nil {
 			return nil, err
@@ -99,6 +104,10 @@ type retrier[T any] struct {
 	first, latest *attempt[T]
 	timeout       time.Duration // timeout of the latest attempt; 0 after it has failed
 	faults        faults
+	// mayBeSkipped says that the claim may not be queued yet, or may be marked as disconnected.
+	// A poll gets no response while it waits, so the client cannot tell whether it has arrived. It therefore soon
+	// sends another to the next node.
+	mayBeSkipped bool
 }
 
 func (r *retrier[T]) send(ctx context.Context) time.Duration {
@@ -112,10 +121,10 @@ func (r *retrier[T]) send(ctx context.Context) time.Duration {
 	r.timeout = r.cluster.hedge()
 	if r.interval > 0 {
 		// Each attempt lasts two intervals, so that two attempts overlap. The claim then survives one unresponsive
-		// node.
+		// node. The client never closes a poll early, because the node would mark the claim as disconnected.
 		limit, r.timeout = max(2*r.interval, r.timeout), r.interval
-		if r.first == nil {
-			r.timeout = min(r.timeout, time.Second)
+		if r.mayBeSkipped {
+			r.timeout = min(r.timeout, secondPollAfter)
 		}
 	}
 	r.first, r.latest = cmp.Or(r.first, a), a
@@ -145,10 +154,10 @@ func (r *retrier[T]) onResponse(a *attempt[T]) (*attempt[T], error) {
 	return a, nil
 }
 
-func (r *retrier[T]) onFault(ctx context.Context, fault *Error) (time.Duration, error) {
+func (r *retrier[T]) onFault(ctx context.Context, n *node, fault *Error) (time.Duration, error) {
 	r.timeout = 0
 	r.cluster.surveySoon()
-	r.faults.add(r.latest.link.node, fault)
+	r.faults.add(n, fault)
 	if fault.isConflict() {
 		if err := r.cluster.ready(ctx, r.deadline, false); err != nil {
 			return 0, err
@@ -165,7 +174,7 @@ func (r *retrier[T]) onTimer(ctx context.Context) (time.Duration, error) {
 	switch quiet := link.quietFor(); {
 	case r.timeout == 0:
 	case r.interval > 0 && !isOver:
-		r.faults = faults{} // No response is expected while the claim is queued.
+		r.faults, r.mayBeSkipped = faults{}, false // No response is expected while the claim is queued.
 	case quiet < r.timeout && waited < min(hedgeMax, r.cluster.timeout/3) && !isOver:
 		// The node answers other calls, so it is only busy. Another attempt would add to its load.
 		return r.timeout - quiet, nil

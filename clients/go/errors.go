@@ -46,6 +46,7 @@ type Error struct {
 	retryAfter  time.Duration
 	isTransient bool   // whether a server's error matches ErrUnavailable, even if this client does not know its reason
 	isUnsettled bool   // whether a server's error leaves open that the attempt had an effect
+	isTimeout   bool   // whether the attempt has reached its deadline
 	why         string // for NOTICE and LEASE_LOST: the message without the name of the lease
 }
 

@@ -317,5 +317,7 @@ func (n *node) connectionError(err error) *Error {
 }
 
 func (n *node) silence(waited time.Duration) *Error {
-	return newError("OUTCOME_UNKNOWN", "no response from %s for %v", n, waited.Round(time.Millisecond))
+	failure := newError("OUTCOME_UNKNOWN", "no response from %s for %v", n, waited.Round(time.Millisecond))
+	failure.isTimeout = true
+	return failure
 }

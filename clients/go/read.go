@@ -56,7 +56,7 @@ func (c *Client) get(
 // A Resource is an item of [Client.List].
 type Resource struct {
 	Name        string
-	Holder      *Holder // the oldest holder; nil during a lock-delay
+	Holder      *Holder // the oldest holder; nil during a lock-delay, or if all waiters are disconnected
 	Holders     int     // the number of leases
 	QueueLength int     // the number of waiting claims
 }

@@ -236,7 +236,7 @@ func (w *wireError) decode() *Error {
 	case w.Code == "out_of_range" || w.Code == "invalid_argument":
 		e.Reason = "BAD_FIELD"
 	default:
-		e.Reason = "OUTCOME_UNKNOWN"
+		e.Reason, e.isTimeout = "OUTCOME_UNKNOWN", w.Code == "deadline_exceeded"
 	}
 	return e
 }
