@@ -87,7 +87,7 @@ func newCluster(service *service, endpoints []string, id string, config Config) 
 	if err != nil {
 		return nil, err
 	}
-	addresses, err := service.addresses(endpoints, credentials.tls.Load() != nil)
+	addresses, err := service.addresses(endpoints, config.getenv(service.variable), credentials.tls.Load() != nil)
 	if err != nil {
 		return nil, err
 	}

@@ -53,12 +53,22 @@ type Config struct {
 	// failures that no call can return, such as an outage during an endless wait. Default: [slog.Default].
 	Logger *slog.Logger
 
+	// IgnoreEnv makes the client ignore all LEASEHOLD_* variables, for example if a process uses two clusters.
+	IgnoreEnv bool
+
 	transport http.RoundTripper // replaces the network in tests
+}
+
+func (c Config) getenv(variable string) string {
+	if c.IgnoreEnv {
+		return ""
+	}
+	return os.Getenv(variable)
 }
 
 // withDefaults checks the fields, and fills those that are empty.
 func (c Config) withDefaults() (Config, error) {
-	c.ClusterID = cmp.Or(c.ClusterID, strings.TrimSpace(os.Getenv("LEASEHOLD_CLUSTER_ID")))
+	c.ClusterID = cmp.Or(c.ClusterID, strings.TrimSpace(c.getenv("LEASEHOLD_CLUSTER_ID")))
 	c.Holder = cmp.Or(c.Holder, defaultHolder())
 	c.Timeout = cmp.Or(c.Timeout, 10*time.Second)
 	c.Logger = cmp.Or(c.Logger, slog.Default())
@@ -71,9 +81,9 @@ func (c Config) withDefaults() (Config, error) {
 	return c, checkText("Config.Holder", c.Holder)
 }
 
-// addresses checks the endpoints (by default from the environment), and returns them as host:port.
-func (s *service) addresses(endpoints []string, usesTLS bool) ([]string, error) {
-	if listed := os.Getenv(s.variable); len(endpoints) == 0 && listed != "" {
+// addresses checks the endpoints (by default those in listed, from the environment), and returns them as host:port.
+func (s *service) addresses(endpoints []string, listed string, usesTLS bool) ([]string, error) {
+	if len(endpoints) == 0 && listed != "" {
 		endpoints = strings.Split(listed, ",")
 	}
 	if len(endpoints) == 0 || len(endpoints) > 64 {

@@ -71,7 +71,7 @@ func looksLikePath(text string) bool {
 }
 
 func loadCredentials(config Config) (*credentials, error) {
-	fromEnv := func(variable string) file { return file{variable, os.Getenv(variable)} }
+	fromEnv := func(variable string) file { return file{variable, config.getenv(variable)} }
 	c := &credentials{bearerFile: file{"Config.BearerFile", config.BearerFile}}
 	if config.BearerFile == "" {
 		c.bearerFile = fromEnv("LEASEHOLD_BEARER_FILE")

@@ -13,6 +13,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -21,21 +22,21 @@ import (
 
 // A Cluster is one node and one store, which end with their test.
 type Cluster struct {
-	// Client and Store are for the application. It may also create its own, with the zero [leasehold.Config].
+	// Client and Store are for the application. It may also create its own, with [Cluster.Config].
 	Client *leasehold.Client
 	Store  *leasehold.Store
 
 	t      testing.TB
 	binary string
 	node   string // the address that bypasses the relay
+	store  string
 	relay  *relay
 }
 
 // Start runs "leasehold dev --nodes 1" until the test ends, or its process dies. That takes about a second.
 //
-// For the duration of the test, Start replaces all LEASEHOLD_* variables with the addresses of this cluster. So the
-// application and its child processes find it, and cannot connect to production by accident. As with
-// [testing.T.Setenv], the test must not be parallel. Its subtests may be.
+// Start changes no state of the process, so parallel tests can each have a cluster. If the application reads the
+// LEASEHOLD_* variables, call [Cluster.Setenv].
 func Start(t testing.TB) *Cluster {
 	t.Helper()
 	c := &Cluster{t: t}
@@ -45,28 +46,52 @@ func Start(t testing.TB) *Cluster {
 	}
 	c.binary, err = filepath.Abs(binary)
 	c.must(err)
-	for _, variable := range os.Environ() {
-		name, _, _ := strings.Cut(variable, "=")
-		if strings.HasPrefix(name, "LEASEHOLD_") && name != "LEASEHOLD_BINARY" {
-			t.Setenv(name, "") // This restores the variable after the test.
-			c.must(os.Unsetenv(name))
-		}
-	}
 	c.relay, err = startRelay()
 	c.must(err)
 	t.Cleanup(c.relay.close)
-	endpoint := c.relay.listener.Addr().String()
-	node, store := c.startServers(endpoint)
-	c.node = node
+	c.node, c.store = c.startServers(c.endpoint())
 	c.Reconnect()
-	t.Setenv("LEASEHOLD_ENDPOINTS", endpoint)
-	t.Setenv("LEASEHOLD_STORE", store)
 
-	c.Client = c.newClient(leasehold.Config{})
-	c.Store, err = leasehold.NewStore(leasehold.Config{})
+	c.Client = c.newClient(c.Config())
+	c.Store, err = leasehold.NewStore(c.Config())
 	c.must(err)
 	t.Cleanup(func() { c.must(c.Store.Close()) })
 	return c
+}
+
+func (c *Cluster) endpoint() string { return c.relay.listener.Addr().String() }
+
+// Config returns the configuration for further clients and stores of the application. It ignores the LEASEHOLD_*
+// variables, so it cannot connect to production by accident.
+func (c *Cluster) Config() leasehold.Config {
+	return leasehold.Config{Endpoints: []string{c.endpoint()}, Stores: []string{c.store}, IgnoreEnv: true}
+}
+
+// Environ returns the environment for a child process, for [exec.Cmd.Env]. It is that of this process, with the addresses
+// of this cluster in place of the LEASEHOLD_* variables.
+func (c *Cluster) Environ() []string {
+	return append(cleanEnviron(), "LEASEHOLD_ENDPOINTS="+c.endpoint(), "LEASEHOLD_STORE="+c.store)
+}
+
+// Setenv gives this process the environment of [Cluster.Environ] until the test ends. So the zero [leasehold.Config] and
+// all child processes reach only this cluster. As with [testing.T.Setenv], the test must not be parallel.
+func (c *Cluster) Setenv() {
+	c.t.Helper()
+	for _, variable := range os.Environ() {
+		if name, _, _ := strings.Cut(variable, "="); isSetting(variable) {
+			c.t.Setenv(name, "") // This restores the variable after the test.
+			c.must(os.Unsetenv(name))
+		}
+	}
+	c.t.Setenv("LEASEHOLD_ENDPOINTS", c.endpoint())
+	c.t.Setenv("LEASEHOLD_STORE", c.store)
+}
+
+func cleanEnviron() []string { return slices.DeleteFunc(os.Environ(), isSetting) }
+
+// isSetting reports whether a variable, as "NAME=value", configures Leasehold's clients or servers.
+func isSetting(variable string) bool {
+	return strings.HasPrefix(variable, "LEASEHOLD_") && !strings.HasPrefix(variable, "LEASEHOLD_BINARY=")
 }
 
 // startServers returns the addresses of the servers. The node advertises only endpoint to its clients, because they
@@ -77,7 +102,7 @@ func (c *Cluster) startServers(endpoint string) (node, store string) {
 	const script = `echo "$LEASEHOLD_ENDPOINTS $LEASEHOLD_STORE"; read -r _ || true`
 	dev := exec.Command(c.binary, "dev", "--nodes", "1", "--advertise", endpoint, "--", "/bin/sh", "-c", script)
 	var log bytes.Buffer
-	dev.Stderr = &log
+	dev.Env, dev.Stderr = cleanEnviron(), &log
 	input, err := dev.StdinPipe()
 	c.must(err)
 	output, err := dev.StdoutPipe()

@@ -1,12 +1,15 @@
 package leaseholdtest_test
 
 import (
+	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
 	"net"
 	"os"
 	"os/exec"
+	"slices"
 	"testing"
 	"time"
 
@@ -50,7 +53,62 @@ func TestTakeOverFencesEveryLeaseKindAndIgnoresEnvironmentVariables(t *testing.T
 	}
 }
 
+func TestParallelTestsEachHaveTheirOwnCluster(t *testing.T) {
+	t.Parallel()
+	before := os.Environ()
+	for i := range 4 {
+		t.Run(fmt.Sprint(i), func(t *testing.T) {
+			if i%2 == 0 {
+				t.Parallel()
+			}
+			cluster := leaseholdtest.Start(t)
+			// This lease is held while the other tests acquire the same resource, because t.Parallel waits for them.
+			lease, err := cluster.Client.Acquire(t.Context(), "a", leasehold.Options{TTL: time.Hour})
+			if must(t, err); i%2 == 1 {
+				t.Parallel()
+			}
+			if !slices.Equal(os.Environ(), before) {
+				t.Error("Start has changed the environment")
+			}
+			own, err := leasehold.New(cluster.Config())
+			must(t, err)
+			defer own.Close()
+			if _, err := own.Acquire(t.Context(), "a", leasehold.Options{}); !errors.Is(err, leasehold.ErrHeld) {
+				t.Errorf("a client with Config has got %v", err)
+			}
+			child := exec.Command(cmp.Or(os.Getenv("LEASEHOLD_BINARY"), "leasehold"), "get", "a")
+			child.Env = cluster.Environ()
+			if output, err := child.Output(); !bytes.Contains(output, fmt.Appendf(nil, "/%d/", os.Getpid())) {
+				t.Errorf("a child process does not see the holder: %s (%v)", output, err)
+			}
+			cluster.TakeOver("a")
+			if _, err := cluster.Store.Fenced(lease).Get(t.Context(), "a"); !errors.Is(err, leasehold.ErrLost) {
+				t.Errorf("the old holder has got %v", err)
+			}
+		})
+	}
+}
+
+func TestSetenvLeadsTheZeroConfigToTheCluster(t *testing.T) {
+	t.Setenv("LEASEHOLD_CA", "production.pem")
+	cluster := leaseholdtest.Start(t)
+	cluster.Setenv()
+	client, err := leasehold.New(leasehold.Config{})
+	must(t, err)
+	defer client.Close()
+	store, err := leasehold.NewStore(leasehold.Config{})
+	must(t, err)
+	defer store.Close()
+	lease, err := client.Acquire(t.Context(), "a", leasehold.Options{TTL: time.Hour})
+	must(t, err)
+	cluster.TakeOver("a")
+	if _, err := store.Fenced(lease).Get(t.Context(), "a"); !errors.Is(err, leasehold.ErrStaleToken) {
+		t.Errorf("got %v", err)
+	}
+}
+
 func TestRevokeMarksEachLeaseOfEveryKindAndEndsNone(t *testing.T) {
+	t.Parallel()
 	cluster := leaseholdtest.Start(t)
 	cluster.Revoke("free")
 	for resource, options := range map[string]leasehold.Options{"shared": {Shared: true}, "slot": {Slots: 2}} {
@@ -68,6 +126,7 @@ func TestRevokeMarksEachLeaseOfEveryKindAndEndsNone(t *testing.T) {
 }
 
 func TestTakeOverBypassesLockDelayAndWaitersWhileTheClientIsCutOff(t *testing.T) {
+	t.Parallel()
 	cluster := leaseholdtest.Start(t)
 	options := leasehold.Options{Wait: leasehold.Forever, LockDelay: time.Hour}
 	lease, err := cluster.Client.Acquire(t.Context(), "a", options)
@@ -95,8 +154,7 @@ func TestTakeOverBypassesLockDelayAndWaitersWhileTheClientIsCutOff(t *testing.T)
 
 func TestTheServersExitWhenTheTestIsKilled(t *testing.T) {
 	if os.Getenv("IS_VICTIM") != "" {
-		leaseholdtest.Start(t)
-		fmt.Println(os.Getenv("LEASEHOLD_STORE"))
+		fmt.Println(leaseholdtest.Start(t).Config().Stores[0])
 		io.ReadAll(os.Stdin)
 		return
 	}

@@ -40,14 +40,14 @@ type claim struct {
 // continue.
 //
 // As after a long pause, the old holder does not know that it has lost the lease. It finds out with its next request
-// to the store, or with its next renewal, within a third of its ttl. Each client that is already queued gets the lease
-// and then loses it, because the rival cannot skip the queue. For a semaphore, the rival gets the lowest free slot.
+// to the store, or with its next renewal, within a third of its ttl. Each connected client in the queue gets the lease
+// and then loses it, because the rival cannot skip it. For a semaphore, the rival gets the lowest free slot.
 //
 // TakeOver calls [testing.T.Fatal] if it fails.
 func (c *Cluster) TakeOver(resource string) *leasehold.Lease {
 	c.t.Helper()
 	name := "rival/" + rand.Text()
-	rival := c.newClient(leasehold.Config{Endpoints: []string{c.node}, Holder: name})
+	rival := c.newClient(leasehold.Config{Endpoints: []string{c.node}, Holder: name, IgnoreEnv: true})
 	first := c.read(resource)
 	// A lease can end by itself before it is forced. So this error matters only if the rival gets no lease.
 	var forceErr error
@@ -125,7 +125,7 @@ func (c *Cluster) forceRelease(resource string, state resourceState, rival strin
 func (c *Cluster) run(arguments ...string) ([]byte, error) {
 	command := exec.Command(c.binary, append([]string{"--output", "json"}, arguments...)...)
 	var log bytes.Buffer
-	command.Env, command.Stderr = append(command.Environ(), "LEASEHOLD_ENDPOINTS="+c.node), &log
+	command.Env, command.Stderr = append(cleanEnviron(), "LEASEHOLD_ENDPOINTS="+c.node), &log
 	output, err := command.Output()
 	if err != nil {
 		return nil, fmt.Errorf("%v: %w: %s%s", command, err, output, &log)
