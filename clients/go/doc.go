@@ -47,8 +47,9 @@
 // # Failures
 //
 // The client retries each request on the other nodes until [Config.Timeout] has passed. Test the errors for [ErrHeld],
-// [ErrLost], [ErrUnavailable] and [ErrClosed] with [errors.Is]. An [*Error] has the details. Failures that no call can
-// return are logged as warnings to [Config.Logger]. The package leaseholdtest injects such failures in your tests.
+// [ErrLost], [ErrUnavailable] and [ErrClosed] with [errors.Is]. An [*Error] has the details. Each stop notice and each
+// loss is logged to [Config.Logger] with its cause, and so are the failures that no call can return. [Client.Stats] has
+// the numbers for monitoring. The package leaseholdtest injects failures in your tests.
 //
 // # Clocks
 //

@@ -42,9 +42,44 @@ func inFreshModule(t *testing.T, files map[string]string, script string) (string
 
 func mainFile(program string) map[string]string { return map[string]string{"main.go": program} }
 
+// metricsTest runs the README's handler for Prometheus.
+const metricsTest = `package controller
+
+import (
+	"net/http/httptest"
+	"regexp"
+	"testing"
+	"time"
+
+	leasehold "example.com/leasehold/clients/go"
+	"example.com/leasehold/clients/go/leaseholdtest"
+)
+
+func TestMetricsHaveAllStats(t *testing.T) {
+	t.Parallel()
+	client := leaseholdtest.Start(t).Client
+	expect := func(samples ...string) {
+		pattern, page := "^", httptest.NewRecorder()
+		for _, sample := range samples {
+			pattern += "# TYPE leasehold_client_[a-z_]+(_total counter| gauge)\nleasehold_client_" + sample + "\n"
+		}
+		if Metrics(client)(page, nil); !regexp.MustCompile(pattern + "$").Match(page.Body.Bytes()) {
+			t.Fatalf("got:\n%s", page.Body)
+		}
+	}
+	expect("leases_held 0", "claims_waiting 0", "grants_total 0", "losses_total 0", "failed_renewals_total 0",
+		"wait_seconds_total 0")
+	if _, err := client.Acquire(t.Context(), "a", leasehold.Options{TTL: time.Hour}); err != nil {
+		t.Fatal(err)
+	}
+	expect("leases_held 1", "claims_waiting 0", "grants_total 1", "losses_total 0", "failed_renewals_total 0",
+		"wait_seconds_total [0-9]+[.][0-9]+", "min_remaining_seconds 3[0-9]{3}[.0-9]*")
+}
+`
+
 func TestReadmeTestsPassAndDetectMissingFencing(t *testing.T) {
 	t.Parallel()
-	files := map[string]string{}
+	files := map[string]string{"metrics_test.go": metricsTest}
 	for _, block := range blocks(t, "README.md", "go")[1:] {
 		name, _, _ := strings.Cut(strings.TrimPrefix(block, "// "), "\n")
 		files[name] = block
