@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"os"
 	"path"
 	"slices"
 	"strconv"
@@ -35,6 +36,9 @@ const (
 	holdsResponses network = "holds responses"
 	resets         network = "resets connections before the response"
 	leaderless     network = "has no leader"
+	// These two affect only Acquire and Renew.
+	refuses     network = "refuses requests, and says that they were not applied"
+	refusesLate network = "refuses requests that were applied"
 )
 
 // A claim is the state of one request id.
@@ -64,10 +68,12 @@ type message struct {
 	}
 	response chan *http.Response // nil resets the connection
 
-	network       network
-	sentAt, dueAt time.Duration
-	claims        []*claim
-	results       []result // parallel to claims; nil until the cluster has applied the request
+	network                  network
+	sentAt, dueAt            time.Duration
+	suspended, longSuspended time.Duration // those of the model at sentAt
+	variant                  int           // chooses among the errors that the network can send
+	claims                   []*claim
+	results                  []result // parallel to claims; nil until the cluster has applied the request
 }
 
 // A result is the response for one claim.
@@ -94,6 +100,16 @@ func (r *message) isForStore() bool {
 	return r.method == "Get" || r.method == "List" || r.method == "Write"
 }
 
+func (r *message) isRefused() bool { return r.network == refuses || r.network == refusesLate }
+
+// refusal returns the reason of the network's refusal. NOVA stands for a reason of a newer server.
+func (r *message) refusal() string {
+	if r.network == refuses && r.variant == 0 {
+		return "NOT_AUTHENTICATED"
+	}
+	return "NOVA"
+}
+
 func (r result) String() string {
 	return cmp.Or(r.endReason, r.refusal, fmt.Sprintf("token %d for %v, revoked: %v", r.token, r.validFor, r.isRevoked))
 }
@@ -103,6 +119,10 @@ func (m *model) RoundTrip(request *http.Request) (*http.Response, error) {
 	r := &message{
 		ctx: request.Context(), method: path.Base(request.URL.Path), node: request.URL.Host,
 		response: make(chan *http.Response, 1),
+	}
+	if request.Header.Get("Authorization") != fmt.Sprint("Bearer secret-", m.bearer.Load()) {
+		m.inbox <- func() { m.reach(true, "an old bearer token is refused for "+r.method) }
+		return notAuthenticated(), nil
 	}
 	if r.method == "Status" {
 		return jsonResponse(http.StatusOK, object{"clusterId": fakeClusterID}), nil
@@ -124,6 +144,10 @@ func (m *model) RoundTrip(request *http.Request) (*http.Response, error) {
 
 func (m *model) send(r *message) {
 	r.network, r.sentAt, r.dueAt = m.network, m.now(), m.now()
+	r.suspended, r.longSuspended, r.variant = m.suspended, m.longSuspended, m.random.IntN(3)
+	if r.isRefused() && r.method != "Acquire" && r.method != "Renew" {
+		r.network = healthy
+	}
 	ids := r.body.RequestIDs
 	if r.isForStore() {
 		r.claims = []*claim{m.holderOf(r).claim}
@@ -135,6 +159,9 @@ func (m *model) send(r *message) {
 			m.claims[id] = m.newClaim(m.holderOf(r))
 		}
 		r.claims = append(r.claims, m.claims[id])
+	}
+	if c := r.claims[0]; c.interrupted != nil { // For the client, this is still the same attempt.
+		r.sentAt, r.suspended, c.interrupted = c.interrupted.sentAt, c.interrupted.suspended, nil
 	}
 	m.log("    -> %v", r)
 	for _, c := range r.claims {
@@ -149,7 +176,7 @@ func (m *model) send(r *message) {
 	if freeAt := r.claims[0].holder.freeAt; r.method == "Acquire" && r.network == healthy && m.now() < freeAt {
 		r.network, r.dueAt = holdsRequests, freeAt // The claim waits in the queue.
 	}
-	if r.network != holdsRequests && r.network != leaderless {
+	if r.network != holdsRequests && r.network != leaderless && r.network != refuses {
 		m.apply(r)
 	}
 	m.inFlight = append(m.inFlight, r)
@@ -216,6 +243,8 @@ func (m *model) deliverNext() bool {
 	for i, c := range r.claims {
 		if r.network == leaderless || r.network == resets {
 			m.onFault(c, r)
+		} else if r.isRefused() {
+			m.onRefusal(c, r)
 		} else {
 			m.onResponse(c, r, r.results[i])
 		}
@@ -226,12 +255,22 @@ func (m *model) deliverNext() bool {
 
 func (r *message) encodeResponse() *http.Response {
 	switch {
+	case r.network == resets && r.variant == 0:
+		return jsonResponse(http.StatusInternalServerError, object{"code": "data_loss", "reason": "NOVA"})
 	case r.network == resets:
 		return nil
 	case r.network == leaderless:
-		return jsonResponse(http.StatusServiceUnavailable, object{"reason": "NO_LEADER"})
+		return jsonResponse(http.StatusServiceUnavailable, []object{
+			{"code": "unavailable", "reason": "NO_LEADER", "metadata": notApplied},
+			{"code": "unavailable", "reason": "NOVA", "metadata": notApplied},
+			{"code": "resource_exhausted", "reason": "NOVA", "metadata": notApplied, "retryAfter": "0.010s"},
+		}[r.variant])
+	case r.isRefused():
+		return r.encodeRefusal()
 	case r.results[0].refusal != "":
-		return jsonResponse(http.StatusBadRequest, object{"reason": r.results[0].refusal, "message": "the store refuses"})
+		return jsonResponse(http.StatusBadRequest, object{
+			"reason": r.results[0].refusal, "message": "the store refuses", "metadata": notApplied,
+		})
 	case r.isForStore():
 		return jsonResponse(http.StatusOK, object{})
 	case r.method == "Cancel":
@@ -241,11 +280,11 @@ func (r *message) encodeResponse() *http.Response {
 	for i, result := range r.results {
 		status, field, body := http.StatusOK, "claim", object{"clusterId": fakeClusterID, "lease": object{
 			"token": fmt.Sprint(result.token), "proof": result.proof, "isRevoked": result.isRevoked,
-			"ttl": r.claims[i].ttl.String(), "validFor": result.validFor.String(),
+			"ttl": r.claims[i].ttl.String(), "validFor": result.validFor.String(), "kind": 99, "newField": object{},
 		}}
 		if result.endReason != "" {
 			status, field = http.StatusBadRequest, "refused"
-			body = object{"reason": "ENDED", "metadata": object{"why": result.endReason}}
+			body = object{"reason": "ENDED", "metadata": object{"why": result.endReason, "applied": "no"}}
 		}
 		if r.method != "Renew" {
 			return jsonResponse(status, body)
@@ -255,18 +294,62 @@ func (r *message) encodeResponse() *http.Response {
 	return jsonResponse(http.StatusOK, object{"results": results})
 }
 
+var notApplied = object{"applied": "no"}
+
+func notAuthenticated() *http.Response {
+	return jsonResponse(http.StatusUnauthorized,
+		object{"code": "unauthenticated", "reason": "NOT_AUTHENTICATED", "metadata": notApplied})
+}
+
+func (r *message) encodeRefusal() *http.Response {
+	body := object{"code": "failed_precondition", "reason": r.refusal()}
+	if r.network == refuses {
+		body["metadata"] = notApplied
+	}
+	switch {
+	case r.refusal() != "NOVA":
+		return notAuthenticated()
+	case r.method == "Renew" && r.variant == 1:
+		body["code"] = 9
+		return jsonResponse(http.StatusOK, object{"results": slices.Repeat([]object{{"refused": body}}, len(r.claims))})
+	case r.method == "Renew" && r.variant == 2 && r.claims[0].isInUse:
+		return jsonResponse(http.StatusOK, object{"results": slices.Repeat([]object{{"newResult": 1}}, len(r.claims))})
+	}
+	return jsonResponse(http.StatusBadRequest, body)
+}
+
 func jsonResponse(status int, body object) *http.Response {
 	content, _ := json.Marshal(body)
 	return &http.Response{StatusCode: status, Body: io.NopCloser(bytes.NewReader(content))}
 }
 
 func (m *model) changeNetwork() {
-	m.setNetwork(pick(m, healthy, healthy, slow, slow, holdsRequests, holdsResponses, holdsResponses, resets, leaderless))
+	m.setNetwork(pick(m, healthy, healthy, slow, slow, holdsRequests, holdsResponses, holdsResponses, resets, leaderless,
+		pick(m, refuses, refusesLate)))
 }
 
 func (m *model) setNetwork(network network) {
 	m.network = network
 	m.log("the network %s", m.network)
+}
+
+// rotateBearer replaces the client's token, and removes the old one before the client's periodic reload. That ends the
+// latest poll of each waiter.
+func (m *model) rotateBearer() {
+	m.log("the bearer token is rotated")
+	must(m.t, os.WriteFile(m.bearerFile, fmt.Append(nil, "secret-", m.bearer.Add(1)), 0o600))
+	for _, h := range m.holders {
+		for at, r := range slices.Backward(m.inFlight) {
+			if c := r.claims[0]; c == h.claim && r.method == "Acquire" && r.dueAt == h.freeAt && r.ctx.Err() == nil {
+				m.inFlight, c.interrupted = slices.Delete(m.inFlight, at, at+1), r
+				r.response <- notAuthenticated()
+				m.settle()
+				m.require(h, c.interrupted == nil, "a waiter retries at once with its new token")
+				m.reach(true, "a rotation ends a poll")
+				break
+			}
+		}
+	}
 }
 
 // deliverLate delivers one of the newest messages in flight, regardless of their order.
@@ -281,7 +364,7 @@ func (m *model) deliverLate() {
 func (m *model) forceRelease(h *holder) {
 	if c := h.claim; c != nil && m.isLive(c) {
 		m.log("an operator forces the release of %v", h)
-		c.record.endReason, c.record.wasForced = "forced", true
+		c.record.endReason, c.record.wasForced = pick(m, "forced", "forced", "a new reason"), true
 	}
 }
 

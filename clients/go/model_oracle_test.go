@@ -54,6 +54,14 @@ var importantStates = []string{
 	"a release times out",
 	"a Cancel is retried after the timeout",
 	"the work panics under a valid lease",
+	"a rotation ends a poll",
+	"an old bearer token is refused for Acquire", "an old bearer token is refused for Renew",
+	"an old bearer token is refused for Cancel", "an old bearer token is refused for Write",
+	"Acquire fails with NOVA", "Acquire fails with NOT_AUTHENTICATED",
+	"an unknown refusal leaves a live claim",
+	"a lease survives a renewal that got NOVA", "a lease survives a renewal that got NOT_AUTHENTICATED",
+	"lost: a new reason",
+	"the log names a pause", "the log names a node",
 }
 
 // An oracle is what a correct client knows about a claim. Moments of type time.Duration are values of model.now.
@@ -69,20 +77,26 @@ type oracle struct {
 	renewBy               time.Duration
 	renewal               *message // the latest attempt since the last extension
 	hasFault              bool
+	hasRenewalFailed      bool // whether renewal has got an error
+	lastRefusal           string
+	confirmation          *message      // the request that has set validUntil
+	longSuspended         time.Duration // that of the model at the confirmation, or when the application got the lease
 	wasRenewed            bool
 	wasRenewedAfterNotice bool
 
 	acquires          int
+	interrupted       *message // a poll that a rotation has ended, until it is retried
 	isRevoked         bool
 	isRevocationCause bool // whether the revocation has caused the stop notice
 	followsRevocation bool // whether the holder's previous claim was revoked
 	isRefused         bool // whether the lease was lost because the store has refused its token
 	isKept            bool // whether the claim of that lost lease must still stay
 
-	hasNotice  bool // whether a stop notice was due while the lease was valid
-	isLost     bool
-	lossReason string // a part of the error's text
-	cause      error  // the first cause that the lease's context had
+	hasNotice    bool // whether a stop notice was due while the lease was valid
+	isLost       bool
+	countsAsLoss bool   // false if the application has ended a valid lease
+	lossReason   string // a part of the error's text
+	cause        error  // the first cause that the lease's context had
 
 	workStopped             bool
 	firstCancel, lastCancel time.Time
@@ -92,6 +106,7 @@ type oracle struct {
 	mustAsk                 bool       // whether only a Renew can tell why the claim has ended
 	questions               []*message // these Renew requests
 	releaseErr              error
+	wasFoundLost            bool // whether the release has found that the cluster had ended the lease
 }
 
 func isLoss(err error) bool { return errors.Is(err, leasehold.ErrLost) }
@@ -132,6 +147,7 @@ func (m *model) lose(c *claim, reason string) {
 	}
 	if c.isValid() {
 		c.isLost, c.lossReason, c.releaseErr = true, reason, leasehold.ErrLost
+		c.countsAsLoss = reason != "closed" && reason != "this process"
 		m.reach(true, "lost: "+reason)
 		if m.now() < m.polledBy {
 			c.lossReason = "" // After a suspension, the client can find another true reason first.
@@ -167,7 +183,13 @@ func (m *model) onTime() {
 func (m *model) onAcquired(h *holder, began time.Time, lease *leasehold.Lease, err error) {
 	m.log("    %v gets %v, %v", h, lease, err)
 	c := h.claim
-	if h.hasFailed = lease == nil; h.hasFailed {
+	m.stats.WaitTime += time.Since(began)
+	if h.hasFailed = lease == nil; h.wasRefused != "" {
+		// While Acquire waits for its Cancel, its context can end. It still reports the refusal.
+		m.require(h, reasonOf(err) == h.wasRefused && !errors.Is(err, leasehold.ErrUnavailable), "Acquire reports a refusal")
+		m.reach(true, "Acquire fails with "+h.wasRefused)
+		return
+	} else if h.hasFailed {
 		m.require(h, h.ctx.Err() != nil && errors.Is(err, context.Canceled) ||
 			m.isClosed && errors.Is(err, leasehold.ErrClosed) ||
 			time.Since(began) >= requestTimeout && errors.Is(err, leasehold.ErrUnavailable) ||
@@ -175,6 +197,7 @@ func (m *model) onAcquired(h *holder, began time.Time, lease *leasehold.Lease, e
 		return
 	}
 	h.lease, h.done, h.lost, c.isInUse = lease, lease.Context().Done(), lease.Lost(), true
+	c.longSuspended = m.longSuspended
 	if h.options.MaxHold > 0 {
 		c.holdUntil = m.now() + h.options.MaxHold
 	}
@@ -204,7 +227,10 @@ func (m *model) onRequest(c *claim, r *message) {
 		m.require(h, c.validUntil-m.now() <= c.ttl*3/4, "a fresh lease is not renewed")
 		m.require(h, c.renewal == nil || c.renewal.node != r.node, "a retry goes to the next node (rule 7)")
 		m.reach(len(r.claims) > 1, "one request renews several leases")
-		c.renewal, c.renewBy = r, m.now()+c.ttl/6
+		if c.isInUse && c.renewal != nil && !c.hasRenewalFailed {
+			m.stats.FailedRenewals++
+		}
+		c.renewal, c.renewBy, c.hasRenewalFailed = r, m.now()+c.ttl/6, false
 	case r.method == "Cancel":
 		m.require(h, !c.isInUse || c.isLost && isClosed(h.lost), "a lease is invalid before its Cancel (rule 9)")
 		m.require(h, !c.isKept, "a refused token does not free the resource")
@@ -217,9 +243,26 @@ func (m *model) onRequest(c *claim, r *message) {
 
 func (m *model) onFault(c *claim, r *message) {
 	if r == c.renewal {
-		c.hasFault, c.renewBy = true, m.now()+c.ttl/6
+		c.hasFault, c.hasRenewalFailed, c.renewBy = true, true, m.now()+c.ttl/6
+		if c.isValid() {
+			m.stats.FailedRenewals++
+		}
 	} else if r.method == "Cancel" && r.network == leaderless {
 		c.cancels--
+	}
+}
+
+// onRefusal handles a refusal that does not say that the claim has ended. It is final for Acquire, but a holder retries.
+func (m *model) onRefusal(c *claim, r *message) {
+	switch {
+	case slices.Contains(c.questions, r) && c.isInUse:
+		c.isReleasing = false
+	case c.isInUse:
+		c.lastRefusal = r.refusal()
+		m.onFault(c, r)
+	case !slices.Contains(c.questions, r):
+		c.holder.wasRefused = r.refusal()
+		m.reach(r.method == "Acquire" && r.network == refusesLate, "an unknown refusal leaves a live claim")
 	}
 }
 
@@ -232,19 +275,22 @@ func (m *model) onResponse(c *claim, r *message, got result) {
 		if c.isReleasing {
 			c.isReleasing, c.releaseErr = c.mustAsk, nil
 			if hasEnded && !c.mustAsk {
-				c.releaseErr = leasehold.ErrLost
+				c.releaseErr, c.wasFoundLost = leasehold.ErrLost, true
 				m.reach(true, "a release finds a loss")
 			}
 		}
 	case slices.Contains(c.questions, r):
 		if c.isReleasing && got.endReason == "forced" {
-			c.releaseErr = leasehold.ErrLost
+			c.releaseErr, c.wasFoundLost = leasehold.ErrLost, true
 			m.reach(true, "a retried release finds a loss")
 		}
 		c.isReleasing = false
 	case c.isKept && r.method == "Renew":
 	case hasEnded:
 		m.reach(c.isValid() && r.method == "SetNote", "SetNote finds a loss")
+		if c.isValid() && r.method == "Renew" {
+			m.stats.FailedRenewals++
+		}
 		m.lose(c, got.endReason)
 	case r.method == "SetNote":
 	case c.isLost:
@@ -295,6 +341,8 @@ func (m *model) extend(c *claim, r *message, got result) {
 	m.reach(c.hasNotice, "a renewal succeeds after a stop notice")
 	m.reach(c.isRevoked && !got.isRevoked, "an earlier renewal extends a revoked lease")
 	m.reach(c.holder.ctx.Err() != nil, "a renewal succeeds after the caller's context has ended")
+	m.reach(c.lastRefusal != "", "a lease survives a renewal that got "+c.lastRefusal)
+	c.confirmation, c.longSuspended = r, max(c.longSuspended, r.longSuspended)
 	c.validUntil, c.renewBy, c.renewal, c.hasFault = until, until-c.ttl*2/3, nil, false
 	c.wasRenewed, c.wasRenewedAfterNotice = r.method == "Renew", c.hasNotice && m.now() < c.holdUntil
 	if got.proof != nil && (until > m.now() || r.method == "Acquire") {
@@ -398,6 +446,9 @@ func (m *model) checkHolder(h *holder) {
 		if call.hasReturned {
 			m.log("    the call of %v returns %v", h, call.err)
 			m.require(h, call.check(call.err), "Release, Abandon and Do report how the lease has ended")
+			// A call that has reached its timeout may or may not have seen the response.
+			hasSeenResponse := time.Now().Before(call.deadline) || h.logLines[lossLine] > 0
+			c.countsAsLoss = c.countsAsLoss || c.wasFoundLost && hasSeenResponse
 		}
 		return call.hasReturned
 	})

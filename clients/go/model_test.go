@@ -4,7 +4,7 @@ package leasehold_test
 
 // A model-based test of the life of a lease. It runs random sequences of events against the public API, in the fake
 // time of testing/synctest. This file has the events, model_cluster_test.go has the fake cluster and network, and
-// model_oracle_test.go has the invariants.
+// model_oracle_test.go and model_reports_test.go have the invariants.
 //
 // PROPTEST_CASES sets the number of sequences, and PROPTEST_RNG_SEED the first seed, as in the Rust tests. A seed does
 // not fix the client's jitter or the order of its goroutines, so a failure prints all events and messages.
@@ -12,13 +12,16 @@ package leasehold_test
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
 	"os"
+	"path/filepath"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -61,6 +64,9 @@ var events = []struct {
 	{2, func(m *model, h *holder) { m.revokeBetweenRenewals(h); m.useStore(h); m.settle(); m.end(h) }},
 	{4, (*model).useStore},
 	{5, (*model).retryStoreCall},
+	{3, (*model).refuseRenewal},
+	{4, func(m *model, _ *holder) { m.rotateBearer() }},
+	{2, func(m *model, _ *holder) { m.acquire(); m.settle(); m.rotateBearer() }},
 	{2, func(m *model, h *holder) { m.useStore(h); m.settle(); m.end(h) }},
 }
 
@@ -71,9 +77,9 @@ func TestALeaseKeepsItsContractInEverySequenceOfEvents(t *testing.T) {
 	first, _ := strconv.ParseUint(os.Getenv("PROPTEST_RNG_SEED"), 10, 64)
 	count, _ := strconv.ParseUint(os.Getenv("PROPTEST_CASES"), 10, 64)
 	count = cmp.Or(count, defaultSequences)
-	reached := map[string]int{}
+	reached, bearerFile := map[string]int{}, filepath.Join(t.TempDir(), "token")
 	for i := range count {
-		synctest.Test(t, func(t *testing.T) { runSequence(t, first+i, reached) })
+		synctest.Test(t, func(t *testing.T) { runSequence(t, first+i, reached, bearerFile) })
 	}
 	for _, state := range importantStates {
 		t.Logf("%6d times: %s", reached[state], state)
@@ -91,9 +97,10 @@ type model struct {
 	trace   []func() string
 	inbox   chan func()
 
-	began     time.Time
-	suspended time.Duration
-	polledBy  time.Duration // when the client must have noticed the latest suspension
+	began         time.Time
+	suspended     time.Duration
+	longSuspended time.Duration // the part of suspended that the client must be able to measure
+	polledBy      time.Duration // when the client must have noticed the latest suspension
 
 	client   *leasehold.Client
 	store    *leasehold.Store
@@ -103,18 +110,25 @@ type model struct {
 	network  network
 	inFlight []*message
 	claims   map[string]*claim // by request id
+
+	bearerFile string
+	bearer     atomic.Int64 // the only token that the servers accept
+
+	stats leasehold.Stats // the expected FailedRenewals and WaitTime
 }
 
 // A holder is one call of Acquire or Do, and the application that uses its lease.
 type holder struct {
-	resource  string
-	options   leasehold.Options
-	ctx       context.Context // the argument of Acquire or Do
-	cancel    context.CancelFunc
-	freeAt    time.Duration // until then, the holder waits behind another client
-	claim     *claim        // the latest
-	hasFailed bool
-	lease     *leasehold.Lease
+	resource   string
+	options    leasehold.Options
+	ctx        context.Context // the argument of Acquire or Do
+	cancel     context.CancelFunc
+	freeAt     time.Duration // until then, the holder waits behind another client
+	claim      *claim        // the latest
+	hasFailed  bool
+	lease      *leasehold.Lease
+	wasRefused string         // the reason of a final refusal of its Acquire
+	logLines   map[string]int // by message
 
 	// The channels are saved, because each method of a lease reads the clock, which would hide a missing timer.
 	done, lost, workDone <-chan struct{}
@@ -132,14 +146,15 @@ type endCall struct {
 	check       func(error) bool
 }
 
-func runSequence(t *testing.T, seed uint64, reached map[string]int) {
+func runSequence(t *testing.T, seed uint64, reached map[string]int, bearerFile string) {
 	m := &model{
 		t: t, random: rand.New(rand.NewPCG(seed, 0)), reached: reached, inbox: make(chan func(), 1000),
-		began: time.Now(), network: healthy, claims: map[string]*claim{},
+		began: time.Now(), network: healthy, claims: map[string]*claim{}, bearerFile: bearerFile,
 	}
+	m.rotateBearer()
 	config := leasehold.Config{
 		Endpoints: []string{"192.0.2.1:1", "192.0.2.2:1"}, Stores: []string{"192.0.2.3:1"}, ClusterID: fakeClusterID,
-		Timeout: requestTimeout, Logger: slog.New(slog.DiscardHandler),
+		Timeout: requestTimeout, Logger: slog.New(slog.NewJSONHandler(m, nil)), TLS: &tls.Config{}, BearerFile: bearerFile,
 	}.WithTransport(m)
 	client, err := leasehold.New(config)
 	must(t, err)
@@ -203,7 +218,12 @@ func (m *model) reach(isReached bool, state string) {
 	}
 }
 
-func (h *holder) String() string { return "holder " + h.resource }
+func (h *holder) String() string {
+	if h == nil {
+		return "the client"
+	}
+	return "holder " + h.resource
+}
 
 // settle delivers the messages that are due, one at a time. It checks the invariants whenever the client is idle.
 func (m *model) settle() {
@@ -215,6 +235,7 @@ func (m *model) settle() {
 		for _, h := range m.holders {
 			m.checkHolder(h)
 		}
+		m.checkReports()
 	}
 }
 
@@ -261,7 +282,9 @@ func (m *model) sleep(duration time.Duration) {
 func (m *model) suspend(duration time.Duration) {
 	m.log("the machine is suspended for %v", duration)
 	clock.Suspend(duration)
-	m.suspended += duration
+	if m.suspended += duration; duration > 400*time.Millisecond {
+		m.longSuspended += duration
+	}
 	m.polledBy = m.now() + 200*time.Millisecond
 	m.onTime()
 }
@@ -302,6 +325,16 @@ func (m *model) revokeNewClaim(*holder) {
 	m.sleep(pick(m, 0, time.Second))
 }
 
+// refuseRenewal refuses one renewal, so that the lease can survive.
+func (m *model) refuseRenewal(h *holder) {
+	if c := h.claim; c.isValid() {
+		m.setNetwork(refuses)
+		m.sleep(c.renewBy - m.now())
+		m.setNetwork(healthy)
+		m.sleep(c.ttl / 12)
+	}
+}
+
 // retryStoreCall loses the first response of the store.
 func (m *model) retryStoreCall(h *holder) {
 	m.setNetwork(resets)
@@ -312,7 +345,7 @@ func (m *model) retryStoreCall(h *holder) {
 
 func (m *model) acquire() {
 	ttl := pick(m, ttlMin/2, 3*time.Second, 3*time.Second, 6*time.Second)
-	h := &holder{resource: strconv.Itoa(len(m.holders)), options: leasehold.Options{
+	h := &holder{resource: strconv.Itoa(len(m.holders)), logLines: map[string]int{}, options: leasehold.Options{
 		TTL: ttl, Notice: pick(m, 0, ttl/5, ttl/3), MaxHold: pick(m, 0, 0, ttl/30, ttl/2, ttl, ttl*5/4, 2*ttl),
 		HoldAtLeast: pick(m, 0, 0, time.Minute), LockDelay: pick(m, 0, time.Hour),
 	}}
