@@ -2,13 +2,10 @@ package leasehold_test
 
 import (
 	"context"
-	"crypto/sha256"
-	"fmt"
 	"iter"
 	"log/slog"
 	"net"
 	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -161,23 +158,13 @@ func TestDefaultTTLIsCappedAndAcquireWaitsForTheGracePeriodToEnd(t *testing.T) {
 }
 
 func TestCredentialsAreReloadedAndErrorsIdentifyTheBadOne(t *testing.T) {
-	dir, untrusted := t.TempDir(), t.TempDir()
-	command(t, "certs", dir, "--client", "worker", "--client", "nobody")
+	node, dir := startSecureCluster(t, strings.Replace(accepting("right"), `, "inspect"`, "", 1), "")
+	untrusted := t.TempDir()
 	command(t, "certs", untrusted, "--client", "worker")
-	access := write(t, dir, "access.toml", fmt.Sprintf(`
-		rule = [{ principals = ["cn:worker", "bearer:ci"], resources = [""], may = ["admin", "hold"] }]
-		bearer = [{ name = "ci", sha256 = "%x" }]`, sha256.Sum256([]byte("right"))))
-	node := startCluster(t, fmt.Sprintf(`access = %q
-		tls = { ca = "%s/ca.pem", certificate = "%[2]s/server.pem", key = "%[2]s/server.key" }`, access, dir),
-		"--ca", dir+"/ca.pem", "--cert", dir+"/worker.pem", "--key", dir+"/worker.key")
 
 	address, used := startRelay(t, node).address, t.TempDir()
 	plain := connect(t, leasehold.Config{Endpoints: []string{address}, Timeout: 200 * time.Millisecond})
-	use := func(from, name string) string {
-		content, err := os.ReadFile(filepath.Join(from, name))
-		must(t, err)
-		return write(t, used, name, string(content))
-	}
+	use := func(from, name string) string { return write(t, used, name, read(t, from, name)) }
 	t.Setenv("LEASEHOLD_CA", use(untrusted, "ca.pem"))
 	t.Setenv("LEASEHOLD_CERT", use(untrusted, "worker.pem"))
 	t.Setenv("LEASEHOLD_KEY", use(untrusted, "worker.key"))

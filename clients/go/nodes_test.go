@@ -1,0 +1,246 @@
+//go:build go1.25
+
+package leasehold_test
+
+// These tests run a client against three scripted nodes, in the fake time of testing/synctest. They run alone, because
+// the whole process has one clock.
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"math/rand/v2"
+	"net/http"
+	"path"
+	"slices"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	leasehold "example.com/leasehold/clients/go"
+	"example.com/leasehold/clients/go/internal/clock"
+)
+
+var threeNodes = []string{"192.0.2.1:1", "192.0.2.2:1", "192.0.2.3:1"}
+
+// A script responds to a request. node is an index of threeNodes.
+type script func(node int, method string, request *http.Request) (*http.Response, error)
+
+func (s script) RoundTrip(request *http.Request) (*http.Response, error) {
+	return s(slices.Index(threeNodes, request.URL.Host), path.Base(request.URL.Path), request)
+}
+
+func inFakeTime(t *testing.T, test func(*testing.T)) {
+	clock.SetPortable(true)
+	defer clock.SetPortable(false)
+	synctest.Test(t, test)
+}
+
+func connectTo(t *testing.T, config leasehold.Config, nodes script) *leasehold.Client {
+	config.Endpoints, config.IgnoreEnv = threeNodes, true
+	return connect(t, config.WithTransport(nodes))
+}
+
+// respond returns a response that fits Status, Acquire, Cancel, and the Renew of one lease.
+func respond(isLeader bool) (*http.Response, error) {
+	lease := object{"token": "1", "ttl": "30s", "validFor": "30s"}
+	body := object{
+		"clusterId": fakeClusterID, "role": 99, "lease": lease, "wasLive": true,
+		"results": []object{{"claim": object{"lease": lease}}},
+	}
+	if isLeader {
+		body["role"] = "NODE_ROLE_LEADER"
+	}
+	return jsonResponse(http.StatusOK, body), nil
+}
+
+func TestALiveWaiterIsDisconnectedOnlyBrieflyAfterABrokenPollEvenIfANodeHangs(t *testing.T) {
+	inFakeTime(t, func(t *testing.T) {
+		var mu sync.Mutex
+		var latest chan struct{} // breaks the latest poll that the cluster has applied
+		var markedAt time.Time   // when the claim is marked as disconnected, unless another poll arrives
+		ctx, cancel := context.WithCancel(t.Context())
+		client := connectTo(t, leasehold.Config{}, func(node int, method string, r *http.Request) (*http.Response, error) {
+			if method != "Acquire" {
+				return respond(node == 0)
+			}
+			broken, deadline := make(chan struct{}), (<-chan time.Time)(nil)
+			if node != 1 { // That node hangs.
+				timeout, _ := strconv.Atoi(r.Header.Get("Connect-Timeout-Ms"))
+				deadline = time.After(time.Duration(timeout) * time.Millisecond)
+				mu.Lock()
+				latest, markedAt = broken, time.Now().Add(time.Duration(timeout)*time.Millisecond+2*time.Second)
+				mu.Unlock()
+			}
+			select {
+			case <-deadline:
+				return jsonResponse(http.StatusGatewayTimeout, object{"code": "deadline_exceeded"}), nil
+			case <-broken:
+			case <-r.Context().Done():
+				if deadline != nil && ctx.Err() == nil {
+					t.Error("the client has closed a healthy poll")
+				}
+			}
+			return nil, io.ErrUnexpectedEOF
+		})
+		go client.Acquire(ctx, "a", leasehold.Options{Wait: leasehold.Forever})
+		defer cancel()
+		isMarkedAfter := func(duration time.Duration) bool {
+			time.Sleep(duration)
+			synctest.Wait()
+			mu.Lock()
+			defer mu.Unlock()
+			return !time.Now().Before(markedAt)
+		}
+		time.Sleep(time.Second)
+		for range 100 {
+			for range 1 + rand.N(60) {
+				if isMarkedAfter(500 * time.Millisecond) {
+					t.Fatal("the waiter is marked as disconnected")
+				}
+			}
+			mu.Lock()
+			markedAt = time.Now()
+			close(latest)
+			mu.Unlock()
+			if isMarkedAfter(1500 * time.Millisecond) { // That is enough to try the hung node first.
+				t.Fatal("the waiter has not polled again")
+			}
+		}
+	})
+}
+
+func TestABusyClientMovesToTheNewLeader(t *testing.T) {
+	for oldLeader, limit := range map[string]time.Duration{
+		"crashes": 5 * time.Second, "hangs": 15 * time.Second, "steps down": 62 * time.Second,
+	} {
+		inFakeTime(t, func(t *testing.T) {
+			var leader, called atomic.Int64
+			client := connectTo(t, leasehold.Config{}, func(node int, method string, r *http.Request) (*http.Response, error) {
+				time.Sleep(50 * time.Millisecond)
+				switch hasFailed := node == 0 && leader.Load() != 0; {
+				case hasFailed && oldLeader == "crashes":
+					return nil, io.ErrUnexpectedEOF
+				case hasFailed && oldLeader == "hangs":
+					<-r.Context().Done()
+					return nil, r.Context().Err()
+				case method == "Acquire":
+					for leader.Load() < 0 { // A follower keeps the request during the election.
+						time.Sleep(50 * time.Millisecond)
+					}
+					called.Store(int64(node))
+				}
+				return respond(int64(node) == leader.Load())
+			})
+			work := func(duration time.Duration) {
+				for began := time.Now(); time.Since(began) < duration; {
+					must(t, acquire(t, client, "a", leasehold.Options{}).Release(t.Context()))
+				}
+			}
+			work(2 * time.Second)
+			leader.Store(-1)
+			time.AfterFunc(2*time.Second, func() { leader.Store(2) })
+			if work(limit); called.Load() != 2 {
+				t.Errorf("after the leader %s, the client stays on node %d", oldLeader, called.Load())
+			}
+		})
+	}
+}
+
+func TestAnObserverSkipsUnknownEventsAndMissesNoHolderDuringARotation(t *testing.T) {
+	inFakeTime(t, func(t *testing.T) {
+		dir := t.TempDir()
+		config := leasehold.Config{TLS: &tls.Config{}, BearerFile: write(t, dir, "token", "old")}
+		stream := func(messages ...object) (*http.Response, error) {
+			var body []byte
+			for _, message := range messages {
+				content, _ := json.Marshal(message)
+				body = append(append(body, 0, 0, 0, byte(len(content)>>8), byte(len(content))), content...)
+			}
+			return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(bytes.NewReader(body))}, nil
+		}
+		event := func(revision string, kind any, token string) object {
+			return object{"revision": revision, "events": []object{{"kind": kind, "token": token, "newField": 1}}}
+		}
+		refusal, isRemoved := object{"error": object{"code": "unauthenticated", "reason": "NOT_AUTHENTICATED"}}, false
+		client := connectTo(t, config, func(_ int, method string, r *http.Request) (*http.Response, error) {
+			switch body, _ := io.ReadAll(r.Body); {
+			case method == "Status":
+				return respond(false)
+			case isRemoved:
+				return notAuthenticated(), nil
+			case method == "Get":
+				return jsonResponse(http.StatusOK, object{"revision": "1"}), nil
+			case r.Header.Get("Authorization") == "Bearer old":
+				write(t, dir, "token", "new")
+				return stream(event("2", "EVENT_KIND_GRANTED", "5"), event("3", 99, "6"), event("4", "EVENT_KIND_NOVA", "6"),
+					event("5", "EVENT_KIND_DISCONNECTED", "0"), refusal)
+			case !bytes.Contains(body, []byte(`"afterRevision":"5"`)):
+				t.Errorf("the watch resumes with %q", body)
+			}
+			isRemoved = true
+			return stream(event("6", "EVENT_KIND_GRANTED", "7"), refusal)
+		})
+		var seen []any
+		for holder, err := range client.Observe(t.Context(), "a") {
+			if holder != nil {
+				seen = append(seen, holder.Token)
+			} else {
+				seen = append(seen, reasonOf(err))
+			}
+		}
+		if got := fmt.Sprint(seen); got != "[ 5 7 NOT_AUTHENTICATED]" {
+			t.Errorf("got %s", got)
+		}
+	})
+}
+
+func TestAWriteWithAnUnknownReasonIsUnavailableUnlessItWasNotApplied(t *testing.T) {
+	inFakeTime(t, func(t *testing.T) {
+		for _, metadata := range []object{notApplied, nil} {
+			writes := 0
+			store, err := leasehold.NewStore(leasehold.Config{Stores: threeNodes}.WithTransport(
+				script(func(_ int, method string, _ *http.Request) (*http.Response, error) {
+					if method == "Status" {
+						return respond(false)
+					}
+					writes++
+					return jsonResponse(http.StatusConflict, object{"code": "aborted", "reason": "NOVA", "metadata": metadata}), nil
+				})))
+			must(t, err)
+			defer store.Close()
+			data, err := store.FencedBy(leasehold.Grant{FencedAs: "a", Token: 1})
+			must(t, err)
+			_, err = data.Put(t.Context(), "key", nil)
+			if fails(t, err, "NOVA"); writes != 1 || errors.Is(err, leasehold.ErrUnavailable) != (metadata == nil) {
+				t.Errorf("with %v, %d writes have ended with %v", metadata, writes, err)
+			}
+		}
+	})
+}
+
+func TestABlockedLoggerDelaysNoStopNoticeAndNoRenewal(t *testing.T) {
+	inFakeTime(t, func(t *testing.T) {
+		reader, writer := io.Pipe()
+		config := leasehold.Config{Logger: slog.New(slog.NewTextHandler(writer, nil))}
+		client := connectTo(t, config, func(int, string, *http.Request) (*http.Response, error) { return respond(false) })
+		other := acquire(t, client, "a", leasehold.Options{})
+		lease := acquire(t, client, "b", leasehold.Options{MaxHold: time.Second})
+		<-lease.Context().Done()
+		time.Sleep(25 * time.Second)
+		must(t, lease.Release(t.Context()))
+		time.Sleep(time.Minute)
+		must(t, other.Check())
+		if count, err := reader.Read(make([]byte, 1000)); count == 0 {
+			t.Errorf("the logger was not blocked: %v", err)
+		}
+	})
+}
