@@ -295,7 +295,7 @@ func (c *Client) claim(
 	failure := detailsOf(err)
 	if acquire.unsettled > 0 && failure.Reason != "ENDED" && failure.Reason != "WAIT_OVER" {
 		// The application never received the lease, so no work runs under it.
-		cancellation := c.cancel(request.RequestID, ttl, true)
+		cancellation := c.cancel(cancelRequest{RequestID: request.RequestID, WorkStopped: true}, ttl)
 		if options.worker != "" {
 			// A shard worker waits even if ctx is cancelled, because its process may exit right after it leaves the
 			// group.

@@ -116,7 +116,7 @@ type cancellation struct {
 
 // cancel ends a waiting or held claim. After the request timeout it keeps retrying until the claim must have expired.
 // The caller must already be counted in c.claims, which Close waits for.
-func (c *Client) cancel(requestID []byte, ttl time.Duration, workStopped bool) *cancellation {
+func (c *Client) cancel(request cancelRequest, ttl time.Duration) *cancellation {
 	result := &cancellation{done: make(chan struct{})}
 	try := func(limit time.Duration) (hadEnded bool, err error) {
 		deadline := time.Now().Add(limit)
@@ -125,7 +125,7 @@ func (c *Client) cancel(requestID []byte, ttl time.Duration, workStopped bool) *
 		}
 		defer c.cancels.leave()
 		cancel := call{
-			method: "Cancel", deadline: deadline, request: func() any { return cancelRequest{requestID, workStopped} },
+			method: "Cancel", deadline: deadline, request: func() any { return request },
 		}
 		answer, err := run[cancelResponse](c.cluster.ctx, c.cluster, &cancel)
 		if err != nil && c.cluster.ctx.Err() != nil {
@@ -135,7 +135,7 @@ func (c *Client) cancel(requestID []byte, ttl time.Duration, workStopped bool) *
 			return false, err
 		}
 		// If a second attempt has an unknown outcome, that attempt may have ended the claim.
-		return cancel.unsettled == 1 || c.wasEndedByOthers(requestID, deadline), nil
+		return cancel.unsettled == 1 || c.wasEndedByOthers(request.RequestID, deadline), nil
 	}
 	c.claims.Add(1)
 	go func() {

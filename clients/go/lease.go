@@ -70,19 +70,20 @@ type Lease struct {
 	writing  chan struct{} // a semaphore, held during a fenced write
 	sequence uint64        // sequence number of the last fenced write; guarded by writing
 
-	mu         sync.Mutex
-	validUntil clock.Moment
-	overdueAt  clock.Moment // when the state becomes Uncertain
-	renewUntil clock.Moment // the end of Options.MaxHold; zero after a revocation or a loss
-	isRevoked  bool
-	isFinished bool // whether the client has begun to cancel the claim
-	isInUse    bool // whether the application has received the lease
-	proof      []byte
-	schedule   schedule
-	cancels    []context.CancelCauseFunc // called on the stop notice
-	notice     *Error                    // nil before the notice
-	loss       *Error                    // nil while the lease is valid
-	release    *cancellation             // set if the application has ended the claim
+	mu             sync.Mutex
+	validUntil     clock.Moment
+	overdueAt      clock.Moment // when the state becomes Uncertain
+	renewUntil     clock.Moment // the end of Options.MaxHold; zero after a revocation or a loss
+	isRevoked      bool
+	isFinished     bool // whether the client has begun to cancel the claim
+	isInUse        bool // whether the application has received the lease
+	wasAskedToStop bool // whether the stop notice came from askToStop, and not from a problem of this lease
+	proof          []byte
+	schedule       schedule
+	cancels        []context.CancelCauseFunc // called on the stop notice
+	notice         *Error                    // nil before the notice
+	loss           *Error                    // nil while the lease is valid
+	release        *cancellation             // set if the application has ended the claim
 
 	// These fields explain a stop notice or a loss. They are also guarded by mu.
 	confirmedAt    clock.Reading // when the request that has set validUntil was sent
@@ -211,10 +212,14 @@ func (l *Lease) SetNote(ctx context.Context, note string) error {
 //
 // After a store has refused the token, Release frees the resource as usual, and its error matches [ErrStaleToken].
 //
+// The cluster's history says "released". After a stop notice or a loss it says "abandoned", because the work may be
+// incomplete.
+//
 // Only the first call of Release or [Lease.Abandon] has an effect. Later calls wait for the same result.
 func (l *Lease) Release(ctx context.Context) error { return l.end(ctx, byRelease) }
 
-// Abandon is like [Lease.Release], but the lock-delay applies. Use it if a write to the storage may still be in flight.
+// Abandon is like [Lease.Release], but the lock-delay applies, and the cluster's history says "abandoned". Use it if the
+// work has failed, or if a write to the storage may still be in flight.
 func (l *Lease) Abandon(ctx context.Context) error { return l.end(ctx, byAbandon) }
 
 func (l *Lease) end(ctx context.Context, how ending) error {
@@ -289,6 +294,7 @@ func (l *Lease) askToStop(why string, level slog.Level) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.remaining(clock.Now()) // If the lease's own notice is due, its reason says more.
+	l.wasAskedToStop = l.wasAskedToStop || l.notice == nil
 	l.giveNotice(why, level)
 }
 
@@ -358,11 +364,13 @@ func (l *Lease) invalidate(cause *Error, how ending) {
 
 // finish invalidates the lease, and only then tells the cluster. The caller holds l.mu.
 func (l *Lease) finish(why string, how ending) *cancellation {
+	isComplete := how == byRelease && l.loss == nil && (l.notice == nil || l.wasAskedToStop)
 	l.invalidate(l.lostBecause(why), how)
 	l.isFinished = true
 	skipsLockDelay := !l.isInUse || how == byRelease && l.options.HoldAtLeast == 0
 	defer l.client.forget(l)
-	return l.client.cancel(l.requestID, l.ttl, skipsLockDelay)
+	request := cancelRequest{RequestID: l.requestID, WorkStopped: skipsLockDelay, IsAbandoned: l.isInUse && !isComplete}
+	return l.client.cancel(request, l.ttl)
 }
 
 // extend applies a response, and reports whether it extends the lease. sent is the request's send time. The caller

@@ -64,7 +64,7 @@ type message struct {
 	body         struct {
 		Resource, RequestID, TTL, LockDelay, HoldAtLeast, Token string
 		RequestIDs                                              []string
-		WorkStopped                                             bool
+		WorkStopped, IsAbandoned                                bool
 	}
 	response chan *http.Response // nil resets the connection
 

@@ -98,6 +98,7 @@ type oracle struct {
 	lossReason   string // a part of the error's text
 	cause        error  // the first cause that the lease's context had
 
+	isComplete              bool // whether the application has released the valid lease before a stop notice
 	workStopped             bool
 	firstCancel, lastCancel time.Time
 	cancels                 int // the attempts that may have had an effect
@@ -235,6 +236,7 @@ func (m *model) onRequest(c *claim, r *message) {
 		m.require(h, !c.isInUse || c.isLost && isClosed(h.lost), "a lease is invalid before its Cancel (rule 9)")
 		m.require(h, !c.isKept, "a refused token does not free the resource")
 		m.require(h, r.body.WorkStopped == (c.workStopped || !c.isInUse), "only a release skips the lock-delay (rule 10)")
+		m.require(h, r.body.IsAbandoned == (c.isInUse && !c.isComplete), "the history tells complete from abandoned work")
 		c.firstCancel, c.lastCancel, c.cancels = cmp.Or(c.firstCancel, time.Now()), time.Now(), c.cancels+1
 		m.reach(!c.isInUse && h.ctx.Err() != nil, "a cancelled Acquire withdraws its claim")
 		m.reach(time.Since(c.firstCancel) > requestTimeout, "a Cancel is retried after the timeout")
@@ -357,6 +359,7 @@ func (m *model) expectEnd(h *holder, isRelease bool, timeout time.Duration, chec
 		m.reach(isRelease && c.isRevoked, "a revoked lease is released")
 		m.reach(isRelease && c.hasNotice, "a release after a stop notice")
 		m.reach(isRelease && h.options.HoldAtLeast > 0, "a release with HoldAtLeast")
+		c.isComplete = isRelease && c.isValid() && !c.hasNotice
 		m.lose(c, "this process")
 		c.isReleasing, c.releaseErr = true, leasehold.ErrUnavailable
 		c.workStopped = isRelease && h.options.HoldAtLeast == 0

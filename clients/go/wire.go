@@ -119,6 +119,7 @@ func (r *renewResult) failure() *Error {
 type cancelRequest struct {
 	RequestID   []byte `json:"requestId"`
 	WorkStopped bool   `json:"workStopped"`
+	IsAbandoned bool   `json:"isAbandoned,omitempty"`
 }
 
 type cancelResponse struct {
