@@ -8,6 +8,7 @@ import (
 	"context"
 	"fmt"
 	"math"
+	"slices"
 	"strings"
 	"time"
 )
@@ -136,6 +137,9 @@ func (w *shardWorker) followWorkers(ctx context.Context, lease *Lease, workers *
 		request, hasWorked := watchRequest{Prefix: w.prefix, AfterRevision: listing.response.Revision}, false
 		fault := listing.link.watch(ctx, listing.clusterID, request, w.client.config.Timeout, func(m watchResponse) {
 			hasWorked = true
+			if slices.ContainsFunc(m.Events, func(e wireEvent) bool { return e.IsForced && e.Token == lease.token }) {
+				lease.lose("the cluster has ended it (forced)", byLoss)
+			}
 			update(func() { w.applyEvents(workers, m.Events) })
 		})
 		if hasWorked {

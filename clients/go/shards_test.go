@@ -5,9 +5,12 @@ package leasehold_test
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"log/slog"
+	"os/exec"
 	"runtime"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -90,6 +93,27 @@ func TestAWorkerBacksOffIfTheStoreRefusesTheTokensOfAShard(t *testing.T) {
 		}))
 	if !log.contains("refused the token") || !log.contains("backoff=2s") {
 		t.Error("the worker has not doubled its backoff")
+	}
+}
+
+func TestTheLogSaysWhyAWorkerHasLostItsOwnLeaseAndStoppedItsShard(t *testing.T) {
+	t.Parallel()
+	log := &syncBuffer{}
+	client, group := connect(t, leasehold.Config{Logger: slog.New(slog.NewTextHandler(log, nil))}), newResource(t)
+	force := sync.OnceFunc(func() {
+		holders, _ := client.Get(t.Context(), group+"/workers/a")
+		_ = exec.Command(binary, "force-release", group+"/workers/a", "--token", fmt.Sprint(holders[0].Token), "--reason", "a test").Run()
+	})
+	must(t, runFirstShard(t, client, group, func(ctx context.Context, _ func()) error {
+		force()
+		<-ctx.Done()
+		return nil
+	}))
+	for _, line := range []string{
+		`ERROR msg="leasehold: lease lost" resource=` + group + "/workers/a", `reason="the cluster has ended it (forced)`,
+		`WARN msg="leasehold: stop notice" resource=` + group + "#0", `reason="the lease of its worker ends: the cluster has`,
+	} {
+		waitFor(t, line, func() bool { return log.contains(line) })
 	}
 }
 

@@ -178,6 +178,7 @@ type wireEvent struct {
 	Resource, Holder, Note string
 	Token                  uint64 `json:",string"`
 	Slot                   int
+	IsForced               bool
 }
 
 type statusResponse struct {
