@@ -16,8 +16,11 @@ from testkit import Failure
 # Seconds to wait for a state. This is shorter than the 30 s after which a leaked waiting claim expires.
 WAIT_TIMEOUT = 20
 BEARER_TOKEN = "a-token-for-the-tests"
+RIVAL = "the-rival"
+# Each message of a Connect stream starts with a byte of flags, and its length in four bytes.
+ENVELOPE_BYTES = 5
 # A worker has the four permissions that the group "orders" needs. It lacks one for each of the groups "a" to "d".
-ACCESS = f"""
+RULES = """
 [[rule]]
 principals = ["cn:operator"]
 resources = [""]
@@ -34,9 +37,10 @@ may = ["hold"]
 principals = ["cn:worker"]
 resources = ["orders", "orders/workers/", "a", "a/workers/", "b", "b/workers/", "c/workers/", "d"]
 may = ["inspect"]
-[[bearer]]
-name = "ci"
-sha256 = "{hashlib.sha256(BEARER_TOKEN.encode()).hexdigest()}"
+[[rule]]
+principals = ["bearer:ci"]
+resources = ["service/"]
+may = ["hold", "inspect", "read", "write"]
 """
 # The heartbeat interval is long, because many clusters share the machine.
 TIMING = '[timing]\nheartbeat = "150ms"\nelection_min = "500ms"\nelection_max = "1s"\n'
@@ -49,16 +53,23 @@ def wait_for(condition, description, timeout=WAIT_TIMEOUT):
     return testkit.wait_for(condition, description, timeout=timeout, pause=0.1)
 
 
+def replace_file(path, text):
+    """Writes the file atomically, because a server or a client may read it at any time."""
+    path.with_suffix(".new").write_text(text)
+    path.with_suffix(".new").replace(path)
+
+
 class Cluster:
     """Nodes that advertise the addresses of their relays. `nodes` and `relays` begin with the first leader."""
 
-    def __init__(self, stack, directory, binary, size=1, is_secure=False, settings="", has_store=False):
+    def __init__(self, stack, directory, binary, size=1, is_secure=False, needs_certificate=False, settings="", has_store=False):
         directory.mkdir()
         self.binary, self.certs, self.tls, self.options = binary, directory / "certs", None, []
-        settings = (self._secure(directory) if is_secure else "") + TIMING + settings
-        pairs = [self._start_node(stack, directory, f"node-{number}", settings) for number in range(size)]
+        self.access = directory / "access.toml"
+        security = self._secure(needs_certificate) if is_secure else ""
+        pairs = [self._start_node(stack, directory, f"node-{number}", security + TIMING + settings) for number in range(size)]
         self.addresses = [node.address for node, _ in pairs]
-        self.store = self._start_store(stack, directory) if has_store else None
+        self.store = self._start_store(stack, directory, security) if has_store else None
         self.options += ["--store", self.store] if has_store else []
         single = ["--single"] if size == 1 else []
         self.run("cluster", "--timeout", f"{testkit.TIMEOUT}s", "init", *single, *self.addresses)
@@ -66,18 +77,35 @@ class Cluster:
         pairs.sort(key=lambda pair: pair[0].address != leader)
         self.nodes, self.relays = [node for node, _ in pairs], [relay for _, relay in pairs]
 
-    def _secure(self, directory):
-        """Creates certificates and an access file. Returns the settings of a node that uses them."""
+    def _secure(self, needs_certificate):
+        """Creates certificates and an access file. Returns the settings of a server that uses them."""
         certs = self.certs
         testkit.run(self.binary, "certs", certs, "--client", "operator", "--client", "worker")
-        (directory / "access.toml").write_text(ACCESS)
+        self._write_access([BEARER_TOKEN])
         self.options = ["--ca", certs / "ca.pem", "--cert", certs / "operator.pem", "--key", certs / "operator.key"]
         self.tls = ssl.create_default_context(cafile=certs / "ca.pem")
         self.tls.load_cert_chain(certs / "operator.pem", certs / "operator.key")
         return (
-            f'access = "{directory}/access.toml"\n[tls]\nca = "{certs}/ca.pem"\ncertificate_needed = false\n'
+            f'access = "{self.access}"\n[tls]\nca = "{certs}/ca.pem"\ncertificate_needed = {json.dumps(needs_certificate)}\n'
             f'certificate = "{certs}/server.pem"\nkey = "{certs}/server.key"\n'
         )
+
+    def _write_access(self, tokens):
+        hashes = (hashlib.sha256(token.encode()).hexdigest() for token in tokens)
+        replace_file(self.access, RULES + "".join(f'[[bearer]]\nname = "ci"\nsha256 = "{it}"\n' for it in hashes))
+
+    def accept_bearers(self, *tokens, refusing=None):
+        """Lists these bearer tokens in the access file. Waits until all servers accept them, and refuse the token `refusing`."""
+        self._write_access(tokens)
+        servers = [(address, "lease.v1.ClusterService/Status") for address in self.addresses]
+        servers += [(self.store, "store.v1.StoreService/Status")] if self.store else []
+
+        def is_refused(address, method, token):
+            return self._post(address, method, {}, token).get("reason") == "NOT_AUTHENTICATED"
+
+        for server in servers:
+            wait_for(lambda: not any(is_refused(*server, token) for token in tokens), "a server to accept a bearer token")
+            wait_for(lambda: not refusing or is_refused(*server, refusing), "a server to refuse a bearer token")
 
     def _start_node(self, stack, directory, name, settings):
         relay = stack.enter_context(closing(Relay()))
@@ -95,10 +123,10 @@ class Cluster:
         stack.callback(node.start(self.binary).process.kill)
         return node, relay
 
-    def _start_store(self, stack, directory):
+    def _start_store(self, stack, directory, settings):
         """Returns the address of a new store, which has no relay."""
         with _ports:
-            store = testkit.Daemon(directory, "store", "store", "")
+            store = testkit.Daemon(directory, "store", "store", settings)
         stack.callback(store.start(self.binary).process.kill)
         return store.address
 
@@ -109,7 +137,7 @@ class Cluster:
     def leader(self):
         """The address of the leader, or None."""
         for address in self.addresses:
-            if self._post(address, "ClusterService/Status", {}).get("role") == "NODE_ROLE_LEADER":
+            if self._post(address, "lease.v1.ClusterService/Status", {}).get("role") == "NODE_ROLE_LEADER":
                 return address
         return None
 
@@ -118,7 +146,7 @@ class Cluster:
 
         def attempt():
             for address in self.addresses:
-                answer = self._post(address, f"LeaseService/{method}", request)
+                answer = self._post(address, f"lease.v1.LeaseService/{method}", request)
                 if answer.get("code") not in ("unavailable", "unknown"):
                     return [answer]
             return None
@@ -128,21 +156,44 @@ class Cluster:
             raise Failure(f"the runner's {method} {request} has failed: {answer}")
         return answer
 
-    def _post(self, address, method, request):
-        if self.tls:
-            connection = http.client.HTTPSConnection(address, timeout=testkit.TIMEOUT, context=self.tls)
-        else:
-            connection = http.client.HTTPConnection(address, timeout=testkit.TIMEOUT)
-        with closing(connection), suppress(OSError, http.client.HTTPException):
-            body, headers = json.dumps(request).encode(), {"Content-Type": "application/json"}
-            connection.request("POST", f"/leasehold.lease.v1.{method}", body, headers)
+    def _connect(self, address, tls):
+        if tls:
+            return http.client.HTTPSConnection(address, timeout=testkit.TIMEOUT, context=tls)
+        return http.client.HTTPConnection(address, timeout=testkit.TIMEOUT)
+
+    def _post(self, address, method, request, bearer=None):
+        tls, headers = self.tls, {"Content-Type": "application/json"}
+        if bearer:
+            tls, headers["Authorization"] = ssl.create_default_context(cafile=self.certs / "ca.pem"), f"Bearer {bearer}"
+        with closing(self._connect(address, tls)) as connection, suppress(OSError, http.client.HTTPException):
+            connection.request("POST", f"/leasehold.{method}", json.dumps(request).encode(), headers)
             return json.load(connection.getresponse())
         return {"code": "unavailable"}
+
+    def watch(self, resource):
+        """Returns a list that receives the kind of each later event of the resource, such as "QUEUED"."""
+        kinds, connection = [], self._connect(self.addresses[0], self.tls)
+        body, headers = json.dumps({"prefix": resource, "exact": True}).encode(), {"Content-Type": "application/connect+json"}
+        connection.request("POST", "/leasehold.lease.v1.LeaseService/Watch", len(body).to_bytes(ENVELOPE_BYTES) + body, headers)
+        stream = connection.getresponse()
+
+        def receive():
+            return json.loads(stream.read(int.from_bytes(stream.read(ENVELOPE_BYTES)[1:])))
+
+        def follow():
+            with closing(connection), suppress(OSError, ValueError, http.client.HTTPException):
+                while True:
+                    kinds.extend(event["kind"].removeprefix("EVENT_KIND_") for event in receive().get("events", []))
+
+        if "error" in (first := receive()):
+            raise Failure(f"the runner's watch of {resource!r} has failed: {first}")
+        threading.Thread(target=follow, daemon=True).start()
+        return kinds
 
     def acquire(self, resource, wait=0, refusals=(), ttl=3600, **fields):
         """Claims the resource, with durations in seconds. Returns the lease, or None after one of the `refusals`."""
         request_id = base64.b64encode(os.urandom(16)).decode()
-        answer = self.call("Acquire", refusals, resource=resource, requestId=request_id, ttl=f"{ttl}s", wait=f"{wait}s", holder="the-rival", **fields)
+        answer = self.call("Acquire", refusals, resource=resource, requestId=request_id, ttl=f"{ttl}s", wait=f"{wait}s", holder=RIVAL, **fields)
         return answer.get("lease")
 
     def release(self, lease):
@@ -158,6 +209,16 @@ class Cluster:
     def count(self, resource, field):
         """The resource's `holders`, `queueLength` or `inLockDelay`."""
         return int(self.get(resource).get(field, 0))
+
+    def queue(self, resource):
+        """Describes each waiting claim as "rival", "connected" or "disconnected". The last two are claims of drivers."""
+        claims = self.get(resource).get("queue", [])
+        return ["rival" if it["holder"] == RIVAL else "disconnected" if it.get("isDisconnected") else "connected" for it in claims]
+
+    def history(self):
+        """The state of each lease in the cluster's history, by token."""
+        claims = json.loads(self.run("--output", "json", "history", "--prefix", "", "--limit", 100))["claims"]
+        return {int(claim["token"] or 0): claim["state"] for claim in claims}
 
     def tokens(self):
         """The token of each resource that is held."""

@@ -30,6 +30,11 @@ def expect(is_true, complaint):
         raise Failure(complaint)
 
 
+def environment(variables):
+    """The environment of a driver. `variables` are named without LEASEHOLD_."""
+    return os.environ | {f"LEASEHOLD_{key}": str(value) for key, value in variables.items()}
+
+
 class Work:
     """The work on one shard under one token. Its timestamps are taken when the runner reads the events."""
 
@@ -132,11 +137,12 @@ class Driver:
     """A driver's process. It adds its leases to the list `leases`."""
 
     def __init__(self, stack, directory, name, command, variables, leases):
-        environment = os.environ | {f"LEASEHOLD_{key}": str(value) for key, value in variables.items()}
-        self.process = testkit.Process(directory, name, command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environment)
+        self.process = testkit.Process(directory, name, command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environment(variables))
         stack.callback(self.signal, signal.SIGKILL)
         self.leases, self.ids, self.open = leases, itertools.count(1), {}
         self.lost_at, self.notices, self.leaders, self.outages, self.bad_lines = {}, {}, [], set(), []
+        # The error that has ended each observer, by the id of its request.
+        self.failures = {}
         threading.Thread(target=self._read, daemon=True).start()
         # Wait for the driver to start, so that a slow startup does not count towards its first real request.
         self.send("suspend", duration=0).wait(testkit.TIMEOUT)
@@ -157,6 +163,8 @@ class Driver:
             self.notices[message["of"]] = message["remaining"]
         elif message.get("event") == "unavailable":
             self.outages.add(message["of"])
+        elif message.get("event") == "failed":
+            self.failures[message["of"]] = message["error"]
         elif message.get("event") == "leader":
             self.leaders.append((int(message["token"] or 0), message["note"]))
         elif message.get("event") == "started":
@@ -214,6 +222,13 @@ class Driver:
 
     def acquire(self, resource, ttl=TTL, **options):
         return self.start_acquire(resource, ttl, **options).lease()
+
+    def stats(self):
+        return self.send("stats").succeeds()
+
+    def wait_for_leader(self, token, note):
+        wait_for(lambda: self.leaders[-1:] == [(token, note)] or self.failures, f"the observer to yield {token, note}")
+        expect(not self.failures, f"the observer has ended with {self.failures}")
 
     def suspend(self, duration):
         """Simulates a system suspend. The oracle drops earlier promises, because only the library's clock jumps."""

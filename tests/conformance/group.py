@@ -1,7 +1,6 @@
 """A group of workers that share shards, as the events of their drivers show it."""
 
 import math
-import signal
 
 from cluster import WAIT_TIMEOUT, wait_for
 from driver import HOUR, expect
@@ -28,9 +27,7 @@ class Worker:
         return self.request
 
     def kill(self):
-        self.driver.signal(signal.SIGKILL)
-        self.driver.process.wait()
-        self.testbed.drivers.remove(self.driver)
+        self.testbed.kill(self.driver)
 
     def wait_for_warning(self, words):
         wait_for(lambda: words in self.driver.process.output(), f"a warning with {words!r}")

@@ -1,4 +1,4 @@
-"""A TCP relay between a client and one node, which holds, delays or resets the traffic.
+"""A TCP relay between a client and one node, which holds, delays, rewrites or resets the traffic.
 
 It splits HTTP/2 into frames, so it can hold calls while pings pass. With HTTP/1.1 and TLS, all bytes count as calls.
 """
@@ -45,6 +45,8 @@ class Relay:
         self.withheld = 0
         # Called with the connection and the bytes of each request, before the relay forwards them.
         self.on_request = lambda connection, data: None
+        # Returns the bytes that replace a part of a response. They must have the same length.
+        self.rewrite = lambda data: data
         # Says whether a connection is in a partition, and so delivers nothing.
         self.is_cut = lambda connection: False
         threading.Thread(target=self._accept, daemon=True).start()
@@ -119,6 +121,8 @@ class Direction:
                 self.connection.recording += data
                 if is_message:
                     self.relay.on_request(self.connection, data)
+            elif is_message:
+                data = self.relay.rewrite(data)
             self.relay.withheld += is_message and kind in self.relay.held
             self.queue.append(Chunk(kind, data, due))
         return bool(received)
@@ -137,6 +141,9 @@ class Direction:
 
     def _split(self, received):
         """Yields the kind and the bytes of each chunk, and whether it carries a message."""
+        if not received and self.buffer:
+            # These bytes are not a whole frame. They may be a node's TLS alert for a client without TLS.
+            yield self.kind, self.buffer, False
         if not (self.is_http2 and received):
             yield self.kind, received, bool(received)
             return

@@ -15,8 +15,11 @@ import traceback
 from contextlib import ExitStack
 from pathlib import Path
 
+import report_scenarios  # noqa: F401, because it adds to SCENARIOS
 import shard_scenarios  # noqa: F401, because it adds to SCENARIOS
 import testkit
+import upgrade_scenarios  # noqa: F401, because it adds to SCENARIOS
+import waiter_scenarios  # noqa: F401, because it adds to SCENARIOS
 from driver import expect
 from scenarios import SCENARIOS
 from testbed import Testbed, in_background

@@ -3,6 +3,8 @@
 A fault is proven by its effect: the scenario waits until the cluster or a relay shows it.
 """
 
+import base64
+import re
 import signal
 import time
 from collections.abc import Callable
@@ -57,6 +59,13 @@ def wait_behind_rival(testbed, driver, resource, ttl=TTL, wait=FOREVER):
     request = driver.start_acquire(resource, ttl, wait)
     testbed.wait_for_count(resource, "queueLength", 1)
     return held, request
+
+
+def request_id_in(recording):
+    """The request id of the last Acquire in a connection's recording, which has JSON or protobuf."""
+    if found := re.findall(rb'"request_?[iI]d": ?"(.+?)"', recording):
+        return base64.b64decode(found[-1])
+    return re.findall(rb"\x1a\x10(.{16})\x22", recording, re.DOTALL)[-1]
 
 
 def silence_next_node(testbed):
@@ -143,7 +152,8 @@ def a_wait_ends_with_wait_over_and_an_empty_queue(testbed):
 
 
 @scenario(5, size=3)
-def a_waiter_keeps_its_place_for_two_ttls(testbed):
+def a_waiter_keeps_its_place_and_stays_connected_for_two_ttls(testbed):
+    events = testbed.cluster.watch("a")
     held, request = wait_behind_rival(testbed, testbed.start_driver(), "a")
     behind = testbed.rival.enqueue("a")
     time.sleep(2 * TTL / 1000)
@@ -154,6 +164,8 @@ def a_waiter_keeps_its_place_for_two_ttls(testbed):
     testbed.stays_held(0, lease)
     lease.send("release").succeeds()
     behind.result(WAIT_TIMEOUT)
+    wait_for(lambda: events.count("GRANTED") == 3, "the events of all grants")
+    expect("DISCONNECTED" not in events, f"a healthy waiter was marked as disconnected: {events}")
 
 
 @scenario(6)
@@ -372,12 +384,11 @@ def a_lease_that_the_cluster_has_ended_is_reported_as_lost(testbed):
     ttl = 24_000
     lease = testbed.start_driver().acquire("forced", ttl)
     testbed.stays_held(0, lease)
-    lease.expect_end()
-    testbed.cluster.run("force-release", "forced", "--token", lease.token, "--reason", "a test")
+    testbed.force_release(lease)
     expect_early_loss(lease)
 
     # The cluster forgets the request id and grants a late copy of the Acquire. So a renewal finds another token.
-    recording = testbed.on_next_request(lambda connection: bytes(connection.recording), "granted-twice")
+    recording = testbed.record_until("granted-twice")
     lease = testbed.start_driver().acquire("granted-twice", ttl)
     testbed.stays_held(0, lease)
     testbed.hold(REQUESTS)
@@ -446,22 +457,18 @@ def certificates_and_bearer_tokens_work_and_errors_name_their_cause(testbed):
 @scenario(23, size=3)
 def an_observer_gets_the_last_leader_and_note_after_the_death_of_a_node(testbed):
     observer = testbed.start_driver()
-
-    def wait_for_leader(*leader):
-        wait_for(lambda: observer.leaders[-1:] == [leader], f"the observer to yield {leader}")
-
     observer.send("observe", resource="a").succeeds()
-    wait_for_leader(0, None)
+    observer.wait_for_leader(0, None)
     lease = testbed.start_driver().acquire("a", HOUR, wait=FOREVER, note="first")
-    wait_for_leader(lease.token, "first")
+    observer.wait_for_leader(lease.token, "first")
     testbed.rival.acquire("a/not-observed")
     lease.send("set_note", note="second").succeeds()
-    wait_for_leader(lease.token, "second")
+    observer.wait_for_leader(lease.token, "second")
     testbed.stays_held(0, lease)
 
     kill_leader(testbed)
     lease.send("set_note", note="third").succeeds()
-    wait_for_leader(lease.token, "third")
+    observer.wait_for_leader(lease.token, "third")
 
     # The observer is cut off during these changes.
     testbed.hold(RESPONSES)
@@ -470,9 +477,9 @@ def an_observer_gets_the_last_leader_and_note_after_the_death_of_a_node(testbed)
     testbed.cluster.call("SetNote", requestId=successor["requestId"], note="last")
     wait_for(testbed.withheld, "an answer in the relay")
     testbed.reset()
-    wait_for_leader(int(successor["token"]), "last")
+    observer.wait_for_leader(int(successor["token"]), "last")
     testbed.cluster.release(successor)
-    wait_for_leader(0, None)
+    observer.wait_for_leader(0, None)
     tokens = [token for token, _ in observer.leaders if token]
     expect(tokens == sorted(tokens) and len(set(tokens)) == 2, f"the observer has yielded {observer.leaders}")
 
@@ -543,9 +550,8 @@ def a_release_reports_a_loss_and_its_own_retry_is_not_a_loss(testbed):
     for op, resume in [("release", testbed.resume), ("abandon", testbed.resume), ("release", testbed.reset)]:
         lease = driver.acquire("forced", HOUR)
         testbed.stays_held(0, lease)
-        lease.expect_end()
         testbed.hold(RESPONSES)
-        testbed.cluster.run("force-release", "forced", "--token", lease.token, "--reason", "a test")
+        testbed.force_release(lease)
         has_sent = testbed.on_next_request(lambda _: True)
         release = lease.send(op)
         has_sent()
@@ -578,17 +584,15 @@ def after_max_hold_a_lease_has_notice_and_is_not_renewed(testbed):
 
 @scenario(30)
 def a_dead_waiter_leaves_the_queue_and_a_late_one_queues_again(testbed):
-    # These claims must leave the queue when their connections close. They would expire only after 30 s.
     dead = testbed.start_driver()
     kept = dead.acquire("kept", HOUR)
-    wait_behind_rival(testbed, dead, "dead", HOUR)
-    dead.signal(signal.SIGKILL)
-    testbed.drivers.remove(dead)
+    wait_behind_rival(testbed, dead, "dead")
+    testbed.kill(dead)
     testbed.wait_for_count("dead", "queueLength", 0)
     expect(testbed.cluster.token("kept") == kept.token, "a lease has ended with its connection")
 
     late = testbed.start_driver()
-    held, request = wait_behind_rival(testbed, late, "late", HOUR)
+    held, request = wait_behind_rival(testbed, late, "late")
     late.pause()
     testbed.reset()
     testbed.wait_for_count("late", "queueLength", 0)

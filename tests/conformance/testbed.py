@@ -2,6 +2,7 @@
 
 import itertools
 import random
+import signal
 import threading
 import time
 from concurrent.futures import Future
@@ -10,6 +11,7 @@ from contextlib import suppress
 from cluster import WAIT_TIMEOUT, Cluster, wait_for
 from driver import Driver, expect
 from relay import connect
+from testkit import Failure
 
 # Seconds between two checks of a lease, and between two attempts of the rival.
 PAUSE = 0.2
@@ -99,6 +101,11 @@ class Testbed:
         self.drivers.append(driver)
         return driver
 
+    def kill(self, driver):
+        driver.signal(signal.SIGKILL)
+        driver.process.wait()
+        self.drivers.remove(driver)
+
     def end_drivers(self):
         for driver in self.drivers:
             driver.process.stdin.close()
@@ -119,11 +126,11 @@ class Testbed:
     def resume(self):
         self.hold()
 
-    def reset(self):
-        """Resets all connections, which drops the held traffic, and resumes forwarding."""
+    def reset(self, *kinds):
+        """Resets all connections, which drops the held traffic. From then on, the relays hold only these kinds of traffic."""
         for relay in self.cluster.relays:
             relay.reset()
-        self.resume()
+        self.hold(*kinds)
 
     def delay_responses(self, duration):
         for relay in self.cluster.relays:
@@ -144,6 +151,10 @@ class Testbed:
             relay.on_request = on_request
         return lambda: wait_for(lambda: results, "the client's next request")[0]
 
+    def record_until(self, containing):
+        """Returns a function that awaits the next such request, and returns all bytes of its connection up to it."""
+        return self.on_next_request(lambda connection: bytes(connection.recording), containing)
+
     def replay_acquire(self, recording, resource):
         """Replays a recorded Acquire as a delayed duplicate. Returns whether it was granted."""
         answers = bytearray()
@@ -162,12 +173,23 @@ class Testbed:
     def revoke(self, resource, token):
         self.cluster.run("revoke", resource, "--token", token, "--reason", "a test", "--no-wait")
 
+    def force_release(self, lease):
+        lease.expect_end()
+        self.cluster.run("force-release", lease.resource, "--token", lease.token, "--reason", "a test")
+
     def wait_for_holder(self, resource):
         """Waits until the resource is held, and returns the token."""
         return wait_for(lambda: self.cluster.token(resource), f"a lease on {resource!r}")
 
     def wait_for_count(self, resource, field, count):
         wait_for(lambda: self.cluster.count(resource, field) == count, f"{field} = {count} on {resource!r}")
+
+    def wait_for_queue(self, resource, *claims):
+        """Waits until `Cluster.queue` returns these claims."""
+        try:
+            wait_for(lambda: self.cluster.queue(resource) == list(claims), f"the queue {list(claims)} on {resource!r}")
+        except Failure as failure:
+            raise Failure(f"{failure}; it is {self.cluster.queue(resource)}") from None
 
     def wait_for_ttl(self, ttl):
         """Waits until the cluster has expired each lease with this ttl that gets no more renewals."""
