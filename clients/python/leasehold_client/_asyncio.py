@@ -175,7 +175,7 @@ class AsyncLease(BaseLease, _AsyncLeaseHandle):
 
     async def set_note(self, note: str) -> None:
         """Replaces the note that other clients see. See `Lease.set_note`."""
-        await complete(self._native.set_note(text("note", note)))
+        await complete(self._set_note(note))
 
 
 class AsyncLeaseSet(BaseLeaseSet[AsyncLease], _AsyncLeaseHandle):

@@ -277,7 +277,7 @@ class Lease(BaseLease, _BlockingLeaseHandle):
             LeaseLost: The lease is over.
             Unavailable: The cluster gave no response in time. The note may still be set.
         """
-        block_on(self._native.set_note(text("note", note)))
+        block_on(self._set_note(note))
 
 
 class LeaseSet(BaseLeaseSet[Lease], _BlockingLeaseHandle):

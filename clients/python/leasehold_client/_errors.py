@@ -5,13 +5,17 @@ from __future__ import annotations
 import logging
 
 
-def warn(message: str, *values: object) -> None:
+def logger() -> logging.Logger:
     # No logger is created at import time, because `logging.config` disables the loggers that exist already.
-    logging.getLogger("leasehold_client").warning(message, *values)
+    return logging.getLogger("leasehold_client")
+
+
+def warn(message: str, *values: object) -> None:
+    logger().warning(message, *values)
 
 
 def log_exception(message: str, *values: object) -> None:
-    logging.getLogger("leasehold_client").exception(message, *values)
+    logger().exception(message, *values)
 
 
 def warn_unreachable(resource: str) -> None:
@@ -58,7 +62,10 @@ class Unavailable(Error):
 
 
 class LeaseLost(Error):
-    """The lease is permanently lost, and another client may hold the resource. Stop the work."""
+    """The lease is permanently lost, and another client may hold the resource. Stop the work.
+
+    The message has the cause, such as the last renewal error with its address, or the length of a pause.
+    """
 
 
 class StaleToken(LeaseLost, Refused):

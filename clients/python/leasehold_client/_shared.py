@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Literal, NoReturn, TypeVar
 
-from . import _arguments, _native
+from . import _arguments, _log, _native
 from ._arguments import Duration, File, Options, Request, Settings, text, texts, wrong_type
 from ._connection import Connection
 from ._errors import Error, LeaseLost, warn
@@ -82,6 +82,7 @@ class BaseClient:
 
     @property
     def _native(self) -> _native.Client:
+        _log.start()
         return self._connection.get()
 
     def _acquire(self, resource: str, options: Options) -> Call[list[NativeLease]]:
@@ -103,7 +104,9 @@ class LeaseHandle:
         The notice comes when the remaining validity drops to `notice`, after `max_hold`, and on loss or release. It
         is final. `check` and fenced writes work until the lease is lost. This call reads the clock, and sends nothing.
         """
-        return any(native.should_stop() for native in self._natives)
+        if has_notice := any(native.should_stop() for native in self._natives):
+            _log.flush()
+        return has_notice
 
     def __reduce__(self) -> NoReturn:
         raise TypeError("a lease cannot be copied or sent to another process: pass `lease.grant()` instead")
@@ -156,7 +159,10 @@ class BaseLease(LeaseHandle):
         "stopping": The lease is valid, but the holder has a stop notice. See `should_stop`.
         "lost": The lease is permanently lost. That includes a release.
         """
-        return self._native.state()[0]
+        state, _ = self._native.state()
+        if state in ("stopping", "lost"):
+            _log.flush()
+        return state
 
     @property
     def remaining(self) -> float:
@@ -171,14 +177,17 @@ class BaseLease(LeaseHandle):
         Raises:
             LeaseLost: The lease has expired, has been released, or belongs to the parent of this process.
         """
-        return self._native.check()
+        return _log.flushing_on_loss(self._native.check)
 
     def grant(self) -> Grant:
         """Returns a dict that lets another process write with this token. Keep the lease until that process is done."""
         return self._native.grant()
 
+    def _set_note(self, note: str) -> Call[object]:
+        return _log.flushing_on_loss(self._native.set_note, text("note", note))
+
     def __repr__(self) -> str:
-        return f"<{type(self).__name__} on {self.fenced_as!r}, token {self.token}, {self.state}>"
+        return f"<{type(self).__name__} on {self.fenced_as!r}, token {self.token}, {self._native.state()[0]}>"
 
 
 AnyLease = TypeVar("AnyLease", bound=BaseLease)
@@ -194,7 +203,7 @@ class BaseLeaseSet(LeaseHandle, Mapping[str, AnyLease]):
     def check(self) -> None:
         """Raises `LeaseLost` unless all leases are valid now."""
         for native in self._natives:
-            native.check()
+            _log.flushing_on_loss(native.check)
 
     def __getitem__(self, resource: str) -> AnyLease:
         return self._leases[resource]
@@ -239,6 +248,7 @@ class BaseStore:
 
     @property
     def _native(self) -> _native.Store:
+        _log.start()
         return self._connection.get()
 
 
@@ -253,7 +263,7 @@ class BaseFencedStore:
     @property
     def _native(self) -> _native.FencedStore:
         if isinstance(self._lease, BaseLease):
-            return self._store._native.fenced(self._lease._native)
+            return _log.flushing_on_loss(self._store._native.fenced, self._lease._native)
         return self._store._native.fenced_by(self._lease)
 
     def _write(self, mutations: tuple[Mutation, ...]) -> Call[int]:

@@ -16,7 +16,8 @@ from importlib import import_module
 from typing import Any, TypeVar
 from weakref import WeakValueDictionary
 
-from ._errors import warn
+from . import _log
+from ._errors import Error
 from ._native import Call, Inbox, finish, this_process
 
 T = TypeVar("T")
@@ -27,12 +28,15 @@ _OTHER_THREAD_SLEEP = 3600
 
 
 def _poll(call: Call[T], inbox: Inbox | None) -> bool:
-    """Returns whether the call has completed. Logs its warnings, because Rust's threads must not call Python."""
+    """Returns whether the call has completed. If so, the log already has the events that led to its result."""
     try:
-        return call.poll(inbox, id(call))
-    finally:
-        for warning in call.take_warnings():
-            warn("%s", warning)
+        if not _log.flushing_on_loss(call.poll, inbox, id(call)):
+            return False
+    except Error:
+        _log.flush()
+        raise
+    _log.flush()
+    return True
 
 
 class _Waiters:
@@ -151,8 +155,12 @@ async def complete(call: Call[T]) -> T:
         waiters.wakers.pop(id(call), None)
 
 
-@atexit.register
 def flush() -> None:
     """Waits for pending releases and cancellations. Keeps other leases, because daemon threads may still use them."""
     if call := finish():
         block_on(call)
+
+
+# These run in reverse order.
+atexit.register(_log.finish)
+atexit.register(flush)

@@ -14,7 +14,6 @@ use pyo3::prelude::*;
 use tokio::task::JoinSet;
 
 use crate::error::Failure;
-use crate::log::Warnings;
 use crate::process::{Local, Process, announce_exit};
 
 /// Converts a result for Python. That can run any Python code, so it must not happen under a lock.
@@ -27,22 +26,11 @@ type Running = Pin<Box<dyn Future<Output = Conversion> + Send>>;
 pub(crate) struct Call {
     running: Local<Mutex<Option<Running>>>,
     result: OnceLock<Py<PyAny>>,
-    warnings: Warnings,
     thread: Arc<ThreadWaker>,
 }
 
 impl Call {
     pub(crate) fn new<T, E: Into<PyErr> + Send + 'static>(
-        future: impl Future<Output = Result<T, E>> + Send + 'static,
-    ) -> Self
-    where
-        T: for<'py> IntoPyObject<'py> + Send + 'static,
-    {
-        Self::with_warnings(Warnings::default(), future)
-    }
-
-    pub(crate) fn with_warnings<T, E: Into<PyErr> + Send + 'static>(
-        warnings: Warnings,
         future: impl Future<Output = Result<T, E>> + Send + 'static,
     ) -> Self
     where
@@ -57,7 +45,6 @@ impl Call {
         Self {
             running: Local::new(Mutex::new(Some(future))),
             result: OnceLock::new(),
-            warnings,
             thread: Arc::default(),
         }
     }
@@ -142,11 +129,6 @@ impl Call {
         self.result.get()
     }
 
-    /// Takes the warnings from the last poll.
-    fn take_warnings(&self) -> Vec<String> {
-        std::mem::take(&mut self.warnings.lock())
-    }
-
     /// Drops the future, unless it has completed or was inherited across a fork.
     fn cancel(&self) {
         if let Some(running) = self.running.own() {
@@ -163,7 +145,7 @@ struct ThreadWaker {
     changed: Condvar,
 }
 
-const NO_PANIC: &str = "no thread panics under this lock";
+pub(crate) const NO_PANIC: &str = "no thread panics under this lock";
 
 impl ThreadWaker {
     fn sleep(&self, limit: Duration) {

@@ -1,8 +1,9 @@
 //! The native module of the Python package: the Rust client library, with its futures as
 //! [`call::Call`]s. `leasehold_client/_native.pyi` has its Python types.
 //!
-//! Two rules keep it simple. Only `Call::sleep` waits and releases the GIL. And Rust's threads
-//! never call Python, so renewals need no GIL, and the interpreter can exit at any time.
+//! Two rules keep it simple. Only `Call::sleep` and the methods of `Log` wait and release the GIL.
+//! And Rust's threads never call Python, so renewals need no GIL, and the interpreter can exit at
+//! any time.
 
 mod block;
 mod call;
@@ -29,6 +30,8 @@ mod _native {
     use crate::grant::grant_from_environment;
     #[pymodule_export]
     use crate::lease::{Lease, discard, end, wait_lost, wait_notice};
+    #[pymodule_export]
+    use crate::log::Log;
     #[pymodule_export]
     use crate::process::{begin_exit, count_fork, this_process};
     #[pymodule_export]

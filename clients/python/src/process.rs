@@ -11,7 +11,6 @@ use tokio::runtime::{Builder, Handle};
 use tokio::sync::{oneshot, watch};
 
 use crate::error::inherited;
-use crate::log::Log;
 
 static FORKS: AtomicU32 = AtomicU32::new(0);
 static IS_EXITING: AtomicBool = AtomicBool::new(false);
@@ -77,7 +76,6 @@ static PROCESS: Mutex<Option<Local<Process>>> = Mutex::new(None);
 #[derive(Clone)]
 pub(crate) struct Process {
     pub(crate) runtime: Handle,
-    pub(crate) log: Log,
     /// Signals interpreter exit, which waits until all receivers are dropped.
     exit: watch::Sender<()>,
 }
@@ -92,12 +90,8 @@ impl Process {
         // No worker threads, because idle ones wait in a global table of `parking_lot`. A child
         // would inherit their entries.
         let runtime = Builder::new_current_thread().enable_all().build()?;
-        let (log, exit) = (Log::default(), watch::Sender::new(()));
-        let process = Self { runtime: runtime.handle().clone(), log: log.clone(), exit };
-        let run = move || {
-            log.collect();
-            runtime.block_on(pending::<()>());
-        };
+        let process = Self { runtime: runtime.handle().clone(), exit: watch::Sender::new(()) };
+        let run = move || runtime.block_on(pending::<()>());
         thread::Builder::new().name("leasehold".into()).spawn(run)?;
         *current = Some(Local::new(process.clone()));
         Ok(process)

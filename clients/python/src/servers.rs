@@ -11,7 +11,6 @@ use tokio::time::{Instant, sleep};
 
 use crate::call::{Call, as_task};
 use crate::error::Failure;
-use crate::log::Warnings;
 
 /// The longest wait for a status. It is short, because it delays an error.
 const STATUS_TIMEOUT_MAX: Duration = Duration::from_secs(2);
@@ -73,24 +72,23 @@ impl Servers {
     where
         T: for<'py> pyo3::IntoPyObject<'py> + Send + 'static,
     {
-        let warnings = Warnings::default();
-        Call::with_warnings(Arc::clone(&warnings), async move {
+        Call::new(async move {
             tokio::select! {
                 biased;
                 result = future => result,
-                never = self.check(|warning| warnings.lock().push(warning)) => match never {},
+                never = self.check() => match never {},
             }
         })
     }
 
     /// Periodically warns about an outage, starting after the request timeout.
-    pub(crate) async fn check(self: Arc<Self>, warn: impl Fn(String)) -> std::convert::Infallible {
+    pub(crate) async fn check(self: Arc<Self>) -> std::convert::Infallible {
         loop {
             sleep(self.timeout.max(DIAGNOSIS_TTL)).await;
             if self.begin_check()
                 && let Some(problem) = self.diagnose().await
             {
-                warn(format!("{problem}; still trying"));
+                tracing::warn!(target: "leasehold_client", "{problem}; still trying");
             }
         }
     }

@@ -16,7 +16,6 @@ use tokio::time::timeout;
 use crate::call::{Call, duration};
 use crate::error::{Failure, to_python};
 use crate::lease::{Lease, Shared};
-use crate::log::Warnings;
 use crate::process::{Local, Process, is_exiting};
 
 /// The attributes of `ShardsRequest` in Python.
@@ -58,11 +57,10 @@ impl Shards {
         if let Some(at_most) = request.at_most {
             builder = builder.at_most(at_most);
         }
-        let Process { runtime, log, .. } = Process::current()?;
-        let _entered = runtime.enter();
+        let _entered = Process::current()?.runtime.enter();
         let shards = builder.start().map_err(to_python)?;
         let mut check = JoinSet::new();
-        check.spawn(Arc::clone(&shared.servers).check(move |warning| log.push(warning)));
+        check.spawn(Arc::clone(&shared.servers).check());
         let worker = Worker { shards, shared, granted: Mutex::default(), check: check.into() };
         Ok(Self(Local::new(Arc::new(worker))))
     }
@@ -74,13 +72,13 @@ impl Shards {
     /// returns it.
     fn wait_grant(&self, seconds: f64) -> PyResult<Call> {
         let worker = Arc::clone(self.0.get()?);
-        logging_call(async move {
+        Ok(Call::new(async move {
             let Ok(next) = timeout(duration(seconds), worker.shards.next()).await else {
                 return Ok(false);
             };
             worker.granted.lock().push(next?.ok_or(Error::Closed)?);
-            Ok(true)
-        })
+            Ok::<_, Failure>(true)
+        }))
     }
 
     /// Takes a granted shard. `None` if the worker is leaving.
@@ -103,26 +101,8 @@ impl Shards {
             });
         }
         worker.check.lock().abort_all();
-        logging_call(async move { worker.shards.leave().await })
+        Ok(Call::new(async move { worker.shards.leave().await.map_err(Failure::from) }))
     }
-}
-
-/// A call that also delivers the warnings of all workers in this process.
-fn logging_call<T>(
-    future: impl Future<Output = Result<T, Error>> + Send + 'static,
-) -> PyResult<Call>
-where
-    T: for<'py> IntoPyObject<'py> + Send + 'static,
-{
-    let (log, warnings) = (Process::current()?.log, Warnings::default());
-    Ok(Call::with_warnings(Arc::clone(&warnings), async move {
-        let result = tokio::select! {
-            result = future => result,
-            never = log.forward(&warnings) => match never {},
-        };
-        log.move_to(&warnings);
-        result.map_err(Failure::from)
-    }))
 }
 
 #[pyclass(frozen)]
