@@ -8,8 +8,9 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
 from . import _decorator, _native, _shards
-from ._arguments import Duration, Options, Request, ShardsRequest, text, time_limit
+from ._arguments import Duration, Options, Request, ShardsRequest, flag, text, time_limit
 from ._block import AsyncBlock
+from ._cancel import CancelScope
 from ._native import Call
 from ._shared import BaseClient, BaseFencedStore, BaseLease, BaseLeaseSet, BaseStore, LeaseHandle, logging_failure, statuses
 from ._values import Entry, Grant, Holder, Mutation, ResourceStatus
@@ -22,7 +23,7 @@ if TYPE_CHECKING:
 
 P = ParamSpec("P")
 T = TypeVar("T")
-AnyHandle = TypeVar("AnyHandle", bound=LeaseHandle)
+AnyHandle = TypeVar("AnyHandle", bound="_AsyncLeaseHandle")
 
 _current: ContextVar[AsyncLease] = ContextVar("lease")
 
@@ -33,24 +34,40 @@ class AsyncClient(BaseClient):
     Every call can be cancelled at any time.
     """
 
-    def acquire(self, resource: str, **options: Unpack[Options]) -> Acquisition[AsyncLease]:
+    def acquire(
+        self, resource: str, *, cancel_on_notice: bool = False, **options: Unpack[Options]
+    ) -> Acquisition[AsyncLease]:
         """Acquires a lease, with the arguments and errors of `Client.acquire`. Use it with `async with` or `await`.
 
             async with client.acquire("jobs/report", wait=600) as lease:
                 await write(report, token=lease.token)
 
         A cancellation ends the claim, even if the cluster has just granted it.
-        """
-        return Acquisition(_take(self._acquire(resource, options), AsyncLease))
 
-    def acquire_all(self, resources: Iterable[str], **options: Unpack[Options]) -> Acquisition[AsyncLeaseSet]:
-        """Acquires all resources or none. See `Client.acquire_all`. Use it with `async with` or `await`."""
-        return Acquisition(_take(self._acquire_all(resources, options), AsyncLeaseSet))
+        Args:
+            cancel_on_notice: Cancels the lease's `async with` block on a stop notice or a loss, as `asyncio.timeout`
+                does at its deadline. The block gets a `CancelledError`, and can still write in `finally` until the
+                lease is lost. `async with` then abandons the lease, and raises `LeaseLost`. A cancellation from
+                elsewhere stays a `CancelledError`. Without such a block, this option has no effect.
+        """
+        flag("cancel_on_notice", cancel_on_notice)
+        return Acquisition(_take(self._acquire(resource, options), AsyncLease, cancel_on_notice))
+
+    def acquire_all(
+        self, resources: Iterable[str], *, cancel_on_notice: bool = False, **options: Unpack[Options]
+    ) -> Acquisition[AsyncLeaseSet]:
+        """Acquires all resources or none. See `Client.acquire_all`, and `acquire` for `cancel_on_notice`."""
+        flag("cancel_on_notice", cancel_on_notice)
+        return Acquisition(_take(self._acquire_all(resources, options), AsyncLeaseSet, cancel_on_notice))
 
     def locked(
-        self, resource: str | Callable[..., str], **options: Unpack[Options]
+        self, resource: str | Callable[..., str], *, cancel_on_notice: bool = False, **options: Unpack[Options]
     ) -> Callable[[Callable[P, Awaitable[T]]], Callable[P, Coroutine[Any, Any, T]]]:
-        """Returns a decorator that runs each call of an `async def` function under a lease. See `Client.locked`."""
+        """Returns a decorator that runs each call of an `async def` function under a lease.
+
+        See `Client.locked`, and `acquire` for `cancel_on_notice`.
+        """
+        flag("cancel_on_notice", cancel_on_notice)
         request = Request(options)
 
         def decorate(function: Callable[P, Awaitable[T]]) -> Callable[P, Coroutine[Any, Any, T]]:
@@ -59,7 +76,7 @@ class AsyncClient(BaseClient):
 
             async def run(*args: P.args, **kwargs: P.kwargs) -> T:
                 call = self._native.acquire(name(*args, **kwargs), request)
-                async with Acquisition(_take(call, AsyncLease)) as lease:
+                async with Acquisition(_take(call, AsyncLease, cancel_on_notice)) as lease:
                     with _decorator.setting(_current, lease):
                         return await function(*args, **kwargs)
 
@@ -126,9 +143,12 @@ class AsyncClient(BaseClient):
             await self.close()
 
 
-async def _take(call: Call[list[_native.Lease]], owner: type[AnyHandle]) -> AnyHandle:
+async def _take(call: Call[list[_native.Lease]], owner: type[AnyHandle], cancel_on_notice: bool) -> AnyHandle:
     try:
-        return owner(await complete(call))
+        handle = owner(await complete(call))
+        if cancel_on_notice:
+            handle._scope = CancelScope(handle._natives)
+        return handle
     except BaseException:
         # A signal handler can also raise just after the grant.
         _native.discard(call.result or [])
@@ -164,13 +184,16 @@ class _AsyncLeaseHandle(LeaseHandle, AsyncBlock):
         await complete(_native.end(self._natives, work_stopped=False))
 
     async def __aenter__(self) -> Self:
+        if self._scope:
+            self._scope.enter()
         return self
 
 
 class AsyncLease(BaseLease, _AsyncLeaseHandle):
     """`Lease` for asyncio. Leaving `async with` ends it in the same way, and a cancellation counts as an exception.
 
-    A stop notice or lease loss does not cancel the task. Call `should_stop`, or await `wait_notice` concurrently.
+    A stop notice or a loss cancels the block only with `cancel_on_notice`. Otherwise call `should_stop`, or await
+    `wait_notice` concurrently.
     """
 
     async def set_note(self, note: str) -> None:
@@ -214,8 +237,8 @@ class Acquisition(AsyncBlock, Coroutine[Any, Any, AnyHandle]):
 
     async def __aenter__(self) -> AnyHandle:
         owner = await self._coroutine
-        self._natives = owner._natives
-        return owner
+        self._natives, self._scope = owner._natives, owner._scope
+        return await owner.__aenter__()
 
 
 class AsyncStore(BaseStore):

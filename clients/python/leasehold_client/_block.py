@@ -14,6 +14,7 @@ from types import MethodType
 from typing import TYPE_CHECKING, Any
 
 from . import _native
+from ._cancel import CancelScope
 from ._shared import LeaseHandle, logging_failure
 from ._waiting import block_on, complete
 
@@ -48,10 +49,17 @@ class _BlockingExit(_Exit):
 
 
 class _AsyncExit(_Exit):
+    def __init__(self, owner: Any, passing: type[BaseException] | None, error: BaseException | None, *_: object) -> None:
+        super().__init__(owner, passing)
+        self.error = error
+        self.replacement = owner._scope and owner._scope.exit(error)
+
     def __await__(self) -> Generator[Any, None, None]:
         if self.waits:
             with self.logging_failure:
                 yield from complete(self.call).__await__()
+        if self.replacement:
+            raise self.replacement from self.error
 
 
 class Block(_native.Block):
@@ -65,6 +73,8 @@ class Block(_native.Block):
 
 class AsyncBlock:
     """Provides `__aexit__` for a class that keeps its leases in `_natives`."""
+
+    _scope: CancelScope | None = None
 
     if TYPE_CHECKING:
         async def __aexit__(self, *error: object) -> None: ...

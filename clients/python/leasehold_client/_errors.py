@@ -64,7 +64,8 @@ class Unavailable(Error):
 class LeaseLost(Error):
     """The lease is permanently lost, and another client may hold the resource. Stop the work.
 
-    The message has the cause, such as the last renewal error with its address, or the length of a pause.
+    The message has the cause, such as the last renewal error with its address, or the length of a pause. A block with
+    `cancel_on_notice` also raises this after a stop notice has cancelled it.
     """
 
 

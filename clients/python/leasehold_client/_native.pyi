@@ -3,6 +3,7 @@ from typing import Generic, Literal, TypeAlias, TypeVar, final
 from typing_extensions import Self
 
 from ._arguments import Request, Settings, ShardsRequest
+from ._errors import LeaseLost
 from ._values import Grant, Mutation
 
 _T = TypeVar("_T", covariant=True)
@@ -55,10 +56,12 @@ class Lease:
     slot: int | None
     cluster_id: str
     proof: bytes | None
+    is_ended: bool
     def grant(self) -> Grant: ...
     def state(self) -> tuple[Literal["held", "uncertain", "stopping", "lost"], float]: ...
     def should_stop(self) -> bool: ...
     def check(self) -> int: ...
+    def stop_error(self) -> LeaseLost: ...
     def set_note(self, note: str) -> Call[object]: ...
 
 @final

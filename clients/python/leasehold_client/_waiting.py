@@ -12,13 +12,17 @@ import select
 import sys
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from importlib import import_module
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 from weakref import WeakValueDictionary
 
 from . import _log
 from ._errors import Error
 from ._native import Call, Inbox, finish, this_process
+
+if TYPE_CHECKING:
+    import asyncio
 
 T = TypeVar("T")
 
@@ -133,19 +137,23 @@ def block_on(call: Call[T]) -> T:
         call.cancel()
 
 
+def _watch_inbox(loop: asyncio.AbstractEventLoop) -> _Waiters:
+    waiters = _waiters_of(loop)
+    if not waiters.unwatch:
+        loop.add_reader(waiters.inbox.fileno(), waiters.wake)
+        # The loop removes its readers when it is closed.
+        waiters.unwatch = lambda: None
+    return waiters
+
+
 async def complete(call: Call[T]) -> T:
     """Suspends this task until the call has completed."""
     # Imported lazily, because asyncio imports ssl, which gevent must patch first.
     import asyncio
 
-    loop, woken = asyncio.get_running_loop(), asyncio.Event()
-    waiters = _waiters_of(loop)
+    waiters, woken = _watch_inbox(asyncio.get_running_loop()), asyncio.Event()
     try:
         waiters.wakers[id(call)] = woken.set
-        if not waiters.unwatch:
-            loop.add_reader(waiters.inbox.fileno(), waiters.wake)
-            # The loop removes its readers when it is closed.
-            waiters.unwatch = lambda: None
         while not _poll(call, waiters.inbox):
             await woken.wait()
             woken.clear()
@@ -153,6 +161,29 @@ async def complete(call: Call[T]) -> T:
     finally:
         call.cancel()
         waiters.wakers.pop(id(call), None)
+
+
+def on_completion(call: Call[T], callback: Callable[[], None]) -> Callable[[], None]:
+    """Makes the running event loop call `callback` after the call has completed or failed. Returns a cancel function."""
+    import asyncio
+
+    loop = asyncio.get_running_loop()
+    waiters = _watch_inbox(loop)
+
+    def cancel() -> None:
+        call.cancel()
+        waiters.wakers.pop(id(call), None)
+
+    def poll() -> None:
+        with suppress(Error):
+            if id(call) not in waiters.wakers or not _poll(call, waiters.inbox):
+                return
+        cancel()
+        callback()
+
+    waiters.wakers[id(call)] = poll
+    loop.call_soon(poll)
+    return cancel
 
 
 def flush() -> None:

@@ -1,10 +1,11 @@
 //! Leases. The functions take a list, so that they serve one lease and a set alike.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use futures_util::future::{join_all, select_all};
 use leasehold_client::types::Fault;
-use leasehold_client::{Error, LeaseGuard, LeaseState, Shard, internal};
+use leasehold_client::{Error, LeaseGuard, LeaseState, LostReason, Shard, internal};
 use pyo3::prelude::*;
 use tokio::time::timeout;
 
@@ -38,6 +39,9 @@ pub(crate) struct Lease {
     cluster_id: String,
     /// If true, the worker keeps renewing the lease even after this object is dropped.
     is_shard: bool,
+    /// Whether the application has released or abandoned this lease. Closing the client does not
+    /// count.
+    is_ended: AtomicBool,
     held: Local<Arc<SharedGuard>>,
 }
 
@@ -89,6 +93,7 @@ impl Lease {
             slot: guard.slot(),
             cluster_id: guard.cluster_id().to_owned(),
             is_shard,
+            is_ended: AtomicBool::new(false),
             held: Local::new(Arc::new(SharedGuard { guard: Some(guard), shared })),
         }
     }
@@ -141,6 +146,11 @@ impl Lease {
         Some(self.guard()?.proof()?.as_bytes().to_vec())
     }
 
+    #[getter]
+    fn is_ended(&self) -> bool {
+        self.is_ended.load(Ordering::Relaxed)
+    }
+
     fn grant(&self) -> PyResult<Grant> {
         Ok(self.own()?.guard().grant().into())
     }
@@ -161,6 +171,17 @@ impl Lease {
 
     fn check(&self) -> PyResult<u64> {
         self.valid().map(|_| self.token)
+    }
+
+    /// The `LeaseLost` for work that was cancelled because of `should_stop`.
+    fn stop_error(&self) -> PyErr {
+        match self.own() {
+            Ok(held) => {
+                let loss = held.guard().stop_reason().unwrap_or(LostReason::Released.into());
+                lost(&self.resource, self.token, loss)
+            }
+            Err(forked) => forked,
+        }
     }
 
     fn set_note(&self, note: String) -> PyResult<Call> {
@@ -206,6 +227,7 @@ fn wait_for_any(leases: &Leases<'_>, seconds: f64, wanted: fn(&LeaseState) -> bo
 /// error.
 #[pyfunction]
 pub(crate) fn end(leases: Leases<'_>, work_stopped: bool) -> Call {
+    leases.iter().for_each(|lease| lease.is_ended.store(true, Ordering::Relaxed));
     let names: Vec<_> = leases.iter().map(|lease| (lease.resource.clone(), lease.token)).collect();
     let answers = own_all(&leases).map(|all| join_all(all.iter().map(|it| it.end(work_stopped))));
     Call::new(async move {
