@@ -6,10 +6,11 @@ import json
 import math
 import os
 import ssl
+import traceback
 from urllib.request import Request, urlopen
 
 import pytest
-from leasehold_client import AsyncClient, Client, Store, Unavailable
+from leasehold_client import AsyncClient, Client, Error, Refused, Store, Unavailable
 
 from testkit import LEASEHOLD, Daemon, free_port, run, temporary_directory, wait_for
 
@@ -69,6 +70,54 @@ def test_a_tls_error_identifies_the_wrong_setting(cluster, secured):
     expect_error(lambda: Client(node, timeout=0.3).acquire("b"), f"the server seems to use TLS ({node}); pass `ca`")
     expect_error(lambda: Client(node, timeout=0.3, ca=tls["ca"]).get("b"), node, "`cert`", "`key`")
     expect_error(lambda: next(Client(plain, timeout=0.3, **tls).observe("b")), plain, "omit `ca`")
+
+
+def test_each_error_of_a_client_without_a_ca_or_with_an_untrusted_certificate_has_a_hint(secured, directory):
+    node, store, tls = secured
+    run(LEASEHOLD, "certs", directory / "other", "--client", "app")
+    untrusted = tls | {"cert": directory / "other/app.pem", "key": directory / "other/app.key"}
+    for settings, hint in (({}, "LEASEHOLD_CA"), (untrusted, "does not trust the client certificate")):
+        for _ in range(2):
+            with pytest.raises(Unavailable, match=hint):
+                Client(node, timeout=2, **settings).acquire("b")
+            with pytest.raises(Unavailable, match=hint):
+                Store(store, timeout=2, **settings).get("b", "key")
+
+
+@pytest.mark.parametrize("name", ["ca", "cert", "key", "bearer_file"])
+def test_a_secret_in_place_of_a_file_name_is_not_printed(secured, monkeypatch, name):
+    node, _, tls = secured
+    pem, jwt = tls["key"].read_text(), "eyJhbGciOiJIUzI1NiJ9.eyJzdWIiOiJhcHAifQ.c2lnbmF0dXJl"
+    for secret, part in ((jwt, jwt[:12]), (pem, pem.splitlines()[1][:12])):
+        monkeypatch.setenv(f"LEASEHOLD_{name.upper()}", secret)
+        for value in (secret, secret.encode(), secret + "\0", None):
+            for create in (Client, Store):
+                with pytest.raises((TypeError, ValueError)) as raised:
+                    create(node, **tls | {name: value})
+                assert part not in repr(raised.value) + "".join(traceback.format_exception(raised.value))
+
+
+@pytest.mark.parametrize(("key", "kind"), [("applied", Refused), ("renamed", Error)])
+def test_an_unknown_reason_is_kept_and_is_a_refusal_only_if_nothing_was_applied(directory, start, key, kind):
+    port = free_port()
+    node = new_node(directory, f'client_address = "127.0.0.1:{port}"').address
+    start(f"""
+        import asyncio
+        async def copy(source, sink):
+            while data := await source.read(65536):
+                sink.write(data.replace(b"HELD", b"NOVA").replace(b"applied", b"{key}"))
+            sink.close()
+        async def serve(reader, writer):
+            node_reader, node_writer = await asyncio.open_connection(*"{node}".split(":"))
+            await asyncio.gather(copy(reader, node_writer), copy(node_reader, writer))
+        async def main():
+            await (await asyncio.start_server(serve, "127.0.0.1", {port})).serve_forever()
+        asyncio.run(main())
+    """)
+    run(LEASEHOLD, "cluster", "init", "--timeout=300s", "--single", node, env={"PATH": os.environ["PATH"]})
+    with Client(f"127.0.0.1:{port}", timeout=60) as client, client.acquire("a", wait=100), pytest.raises(Error) as raised:
+        client.acquire("a")
+    assert (type(raised.value), raised.value.reason, raised.value.metadata["resource"]) == (kind, "NOVA", "a")
 
 
 def test_a_connection_error_lists_each_failed_address_with_its_cause(cluster, client, resource, directory):
