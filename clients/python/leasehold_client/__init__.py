@@ -19,7 +19,7 @@ from ._arguments import Options
 from ._asyncio import Acquisition, AsyncClient, AsyncFencedStore, AsyncLease, AsyncLeaseSet, AsyncShard, AsyncStore
 from ._blocking import Client, FencedStore, Lease, LeaseSet, Shard, Store
 from ._errors import Error, Held, LeaseLost, Refused, StaleToken, Unavailable, VersionMismatch
-from ._values import Entry, Grant, Holder, Mutation, ResourceStatus, grant_from_environment
+from ._values import Entry, Grant, Holder, Mutation, ResourceStatus, Stats, grant_from_environment
 
 __all__ = [
     "Acquisition",
@@ -45,6 +45,7 @@ __all__ = [
     "ResourceStatus",
     "Shard",
     "StaleToken",
+    "Stats",
     "Store",
     "Unavailable",
     "VersionMismatch",

@@ -15,7 +15,7 @@ from ._connection import Connection
 from ._errors import Error, LeaseLost, warn
 from ._native import Call
 from ._native import Lease as NativeLease
-from ._values import Grant, Holder, Mutation, ResourceStatus, checked_grant
+from ._values import Grant, Holder, Mutation, ResourceStatus, Stats, checked_grant
 
 
 @contextmanager
@@ -84,6 +84,14 @@ class BaseClient:
     def _native(self) -> _native.Client:
         _log.start()
         return self._connection.get()
+
+    def stats(self) -> Stats:
+        """Returns a snapshot of this client's statistics. It covers all leases, including those of `run_shards`.
+
+        This call sends nothing and does not wait, so an `AsyncClient` needs no `await`. It also works after `close`.
+        In a forked child, all counts start at 0.
+        """
+        return Stats(*self._connection.get().stats())
 
     def _acquire(self, resource: str, options: Options) -> Call[list[NativeLease]]:
         return self._native.acquire(text("resource", resource), Request(options))

@@ -46,6 +46,29 @@ class ResourceStatus:
 
 
 @dataclass(frozen=True)
+class Stats:
+    """A snapshot of one client's statistics in this process, from `Client.stats`.
+
+    Attributes:
+        held: The number of leases that are valid now.
+        waiting: The number of acquires in progress.
+        grants: The number of leases that acquires have returned so far.
+        losses: The number of those leases that were lost. Releasing, abandoning and closing are no losses.
+        failed_renewals: The number of renewals that got an error or no response in time, per lease and attempt.
+        wait_time: The total duration of the acquires that have ended, with any result, in seconds.
+        min_remaining: The smallest remaining validity of the held leases, in seconds. None if there is no lease.
+    """
+
+    held: int
+    waiting: int
+    grants: int
+    losses: int
+    failed_renewals: int
+    wait_time: float
+    min_remaining: float | None
+
+
+@dataclass(frozen=True)
 class Entry:
     """A key of the store with its value.
 

@@ -90,6 +90,9 @@ impl Request {
     }
 }
 
+/// The fields of `Stats` in Python.
+type Stats = (u64, u64, u64, u64, u64, f64, Option<f64>);
+
 /// Name, token, note, slot, and whether the lease is revoked.
 type Holder = (String, u64, String, Option<u32>, bool);
 
@@ -150,6 +153,21 @@ impl Client {
         let observer = Arc::new(Mutex::new(self.0.get()?.client.observe(resource)));
         let slot = resource.rsplit_once('#').and_then(|(_, number)| number.parse().ok());
         Ok(Observer { state: Local::new((observer, Arc::default(), self.servers()?)), slot })
+    }
+
+    fn stats(&self) -> PyResult<Stats> {
+        let library::Stats {
+            held,
+            waiting,
+            grants,
+            losses,
+            failed_renewals,
+            wait_time,
+            min_remaining,
+            ..
+        } = self.0.get()?.client.stats();
+        let min_remaining = min_remaining.as_ref().map(Duration::as_secs_f64);
+        Ok((held, waiting, grants, losses, failed_renewals, wait_time.as_secs_f64(), min_remaining))
     }
 
     fn close(&self) -> PyResult<Call> {

@@ -58,6 +58,22 @@ def test_the_celery_task_keeps_its_signature_and_runs_only_under_its_lease(direc
     """).finish()
 
 
+def test_the_prometheus_collector_exports_the_stats(directory, start):
+    copy_recipe(directory, "metrics.py")
+    start("""
+        from prometheus_client import REGISTRY
+        from metrics import LeaseCollector
+        client = Client()
+        REGISTRY.register(LeaseCollector(client))
+        value = lambda name: REGISTRY.get_sample_value("leasehold_client_" + name)
+        with client.acquire(resource, ttl=300):
+            counts = ["leases_held", "claims_waiting", "grants_total", "losses_total", "failed_renewals_total"]
+            assert list(map(value, counts)) == [1, 0, 1, 0, 0]
+            assert value("wait_seconds_total") > 0 and 0 < value("min_remaining_seconds") < 300
+        assert (value("leases_held"), value("min_remaining_seconds")) == (0, None)
+    """).finish()
+
+
 def test_the_gevent_service_is_reelected_after_losing_its_lease(cluster, directory, client, start):
     copy_recipe(directory, "service.py")
     service = start("import service")

@@ -5,9 +5,22 @@ import json
 import sys
 from functools import partial
 
-from leasehold_client import AsyncClient, AsyncLease, AsyncLeaseSet, AsyncShard, AsyncStore, Unavailable, _native
+from leasehold_client import AsyncClient, AsyncLease, AsyncLeaseSet, AsyncShard, AsyncStore, Error, _native
 
-from protocol import Message, answering, describe, options, send, send_leader, send_notice, shards_options, working
+from protocol import (
+    Message,
+    answering,
+    describe,
+    describe_stats,
+    log_to_stderr,
+    options,
+    send,
+    send_leader,
+    send_notice,
+    send_observer_error,
+    shards_options,
+    working,
+)
 
 
 async def work(request: Message, store: AsyncStore | None, shard: AsyncShard) -> None:
@@ -51,8 +64,9 @@ async def main() -> None:
         while True:
             try:
                 send_leader(request["id"], await anext(leaders))
-            except Unavailable:
-                send({"event": "unavailable", "of": request["id"]})
+            except Error as error:
+                if not send_observer_error(request["id"], error):
+                    return
 
     async def serve(request: Message) -> None:
         of = request["of" if "of" in request else "id"]
@@ -88,6 +102,8 @@ async def main() -> None:
                     await leases[of].set_note(request["note"])
                 case "observe":
                     watchers.append(asyncio.create_task(observe(request)))
+                case "stats":
+                    answer |= describe_stats(client.stats())
                 case "suspend":
                     _native.suspend(request["duration"])
                 case "close":
@@ -102,4 +118,5 @@ async def main() -> None:
         tasks[request["id"]] = asyncio.create_task(serve(request))
 
 
+log_to_stderr()
 asyncio.run(main())

@@ -10,9 +10,22 @@ from typing import Any
 import gevent
 import gevent.monkey
 from gevent.fileobject import FileObjectPosix
-from leasehold_client import Client, Lease, LeaseSet, Shard, Store, Unavailable, _native
+from leasehold_client import Client, Error, Lease, LeaseSet, Shard, Store, _native
 
-from protocol import Message, answering, describe, options, send, send_leader, send_notice, shards_options, working
+from protocol import (
+    Message,
+    answering,
+    describe,
+    describe_stats,
+    log_to_stderr,
+    options,
+    send,
+    send_leader,
+    send_notice,
+    send_observer_error,
+    shards_options,
+    working,
+)
 
 
 def work(request: Message, store: Store | None, shard: Shard) -> None:
@@ -55,8 +68,9 @@ def main() -> None:
         while True:
             try:
                 send_leader(request["id"], next(leaders))
-            except Unavailable:
-                send({"event": "unavailable", "of": request["id"]})
+            except Error as error:
+                if not send_observer_error(request["id"], error):
+                    return
 
     def serve(request: Message) -> None:
         of = request["of" if "of" in request else "id"]
@@ -93,6 +107,8 @@ def main() -> None:
                     leases[of].set_note(request["note"])
                 case "observe":
                     gevent.spawn(observe, request)
+                case "stats":
+                    answer |= describe_stats(client.stats())
                 case "suspend":
                     _native.suspend(request["duration"])
                 case "close":
@@ -107,4 +123,5 @@ def main() -> None:
 
 gevent.monkey.patch_select()
 gevent.monkey.patch_thread()
+log_to_stderr()
 main()

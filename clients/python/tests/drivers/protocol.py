@@ -1,16 +1,22 @@
 """The messages of `tests/conformance`, for both drivers."""
 
 import json
+import logging
 import math
 import os
 import traceback
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from dataclasses import asdict
 from typing import Any
 
-from leasehold_client import AsyncLease, AsyncShard, Error, Holder, Lease, LeaseLost, Shard
+from leasehold_client import AsyncLease, AsyncShard, Error, Holder, Lease, LeaseLost, Shard, Stats, Unavailable
 
 Message = dict[str, Any]
+
+
+def log_to_stderr() -> None:
+    logging.basicConfig(level=logging.INFO, format="%(levelname)s %(message)s")
 
 
 def send(message: Message) -> None:
@@ -48,12 +54,26 @@ def describe(lease: Lease | AsyncLease) -> Message:
     return {"token": str(lease.token), "fenced_as": lease.fenced_as, "slot": lease.slot, "remaining": remaining}
 
 
+def describe_stats(stats: Stats) -> Message:
+    min_remaining = None if stats.min_remaining is None else int(stats.min_remaining * 1000)
+    return asdict(stats) | {"wait_time": int(stats.wait_time * 1000), "min_remaining": min_remaining}
+
+
 def send_notice(of: int, lease: Lease | AsyncLease) -> None:
     send({"event": "notice", "of": of, "remaining": int(lease.remaining * 1000)})
 
 
 def send_leader(of: int, leader: Holder | None) -> None:
     send({"event": "leader", "of": of, "token": leader and str(leader.token), "note": leader and leader.note})
+
+
+def send_observer_error(of: int, error: Error) -> bool:
+    """Returns whether the observer continues."""
+    if isinstance(error, Unavailable):
+        send({"event": "unavailable", "of": of})
+        return True
+    send({"event": "failed", "of": of, "error": error.reason, "message": str(error)})
+    return False
 
 
 @contextmanager
