@@ -56,7 +56,10 @@ impl Servers {
             )) => fault,
             result => return Ok(result?),
         };
-        let message = match self.diagnose().await {
+        // The diagnosis has a short timeout, so it can miss a wrong setting that the request found.
+        let has_hint = |text: &str| text.contains("LEASEHOLD_CA") || text.contains("certificate");
+        let diagnosis = self.diagnose().await;
+        let message = match diagnosis.filter(|it| has_hint(it) || !has_hint(&fault.to_string())) {
             Some(problem) if fault.surely_not_applied() => problem,
             Some(problem) => format!("{problem}; the request may have taken effect"),
             None => format!("{fault} (at {})", self.addresses.join(", ")),
