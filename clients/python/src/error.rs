@@ -57,6 +57,10 @@ pub(crate) fn to_python(failure: impl Into<Failure>) -> PyErr {
         Error::Refused(Refusal::Unknown(_)) if error.reason() == "ENDED" => {
             python::LeaseLost::new_err
         }
+        // `Refused` would promise that nothing was applied.
+        Error::Refused(Refusal::Unknown(unknown)) if !unknown.codes.surely_not_applied => {
+            python::Error::new_err
+        }
         Error::Store(StoreRefusal::VersionMismatch { .. }) => python::VersionMismatch::new_err,
         Error::Refused(_) | Error::Store(_) | Error::Denied(_) => python::Refused::new_err,
         Error::Fault(_) => python::Unavailable::new_err,
