@@ -11,9 +11,10 @@ mod runtime;
 mod stream;
 mod tls;
 
+pub use dial::channel::{Channel, ChannelError, channel};
 pub use dial::connector::{
-    CLUSTER_ID_HEADER, Channel, ChannelError, Connecting, Connector, Opening, TcpConnector,
-    TlsConnector, channel, endpoint, for_cluster,
+    CLUSTER_ID_HEADER, Connecting, Connector, Opening, TcpConnector, TlsConnector, endpoint,
+    for_cluster,
 };
 pub use dial::names::{describe_slow_lookup, no_response_message};
 pub use dial::rejection::TlsRejection;

@@ -24,7 +24,6 @@ use leasehold_types::{Address, Fault};
 use crate::config::CheckedConfig;
 use crate::lease::claims::Claims;
 use crate::lease::connection::Connection;
-use crate::lease::session::or_pending;
 use crate::lease::wire::Welcome;
 use crate::random::number_below;
 use crate::transport::backoff::{Backoff, MAX_DELAY};
@@ -310,5 +309,12 @@ impl ConnectionManager {
 
     fn at(&self, now: &Reading) -> Duration {
         now.holder_elapsed_since(&self.started)
+    }
+}
+
+pub(super) async fn or_pending<F: Future>(future: Option<F>) -> F::Output {
+    match future {
+        Some(future) => future.await,
+        None => std::future::pending().await,
     }
 }

@@ -12,7 +12,7 @@
 //! another node, and keeps using the current stream until the new one is open. Even then it listens
 //! on the old stream for late responses, and keeps it open until its waiting claims have moved.
 
-use std::future::{Future, ready};
+use std::future::ready;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +29,7 @@ use crate::error::{Error, outcome_unknown};
 use crate::lease::claim::{ClaimEvent, Settings, WorkReport};
 use crate::lease::claims::{ClaimKey, Claims};
 use crate::lease::connection::Connection;
-use crate::lease::connection_manager::{ConnectionManager, DialResult};
+use crate::lease::connection_manager::{ConnectionManager, DialResult, or_pending};
 use crate::lease::held::{CLOCK_POLL_INTERVAL, HeldLease};
 use crate::lease::message::{Command, Reply};
 use crate::lease::monitor::Monitor;
@@ -491,11 +491,4 @@ async fn listen(connection: Option<&mut Connection>, idle: bool) -> Event {
 async fn listen_to_old(streams: &mut [OldStream]) -> Event {
     let (message, at, _) = select_all(streams.iter_mut().map(|(it, _)| it.next().boxed())).await;
     Event::LateMessage(at, message)
-}
-
-pub(super) async fn or_pending<F: Future>(future: Option<F>) -> F::Output {
-    match future {
-        Some(future) => future.await,
-        None => std::future::pending().await,
-    }
 }

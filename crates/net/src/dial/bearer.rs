@@ -15,7 +15,7 @@ use tonic::codegen::http::{HeaderValue, Request, Response, header};
 use tonic::{Code, Status};
 use tower::ServiceExt;
 
-use crate::dial::connector::{Channel, ChannelError};
+use crate::dial::channel::{Channel, ChannelError};
 use crate::reload::{HIDDEN_PATH, LoadError, Reloadable};
 
 /// Reads a token, and returns its `Authorization` header.

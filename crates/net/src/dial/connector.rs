@@ -11,15 +11,15 @@ use futures_util::{FutureExt, TryFutureExt};
 use hyper_util::rt::TokioIo;
 use leasehold_types::{Address, ClusterId};
 use tokio::task::JoinSet;
-use tonic::ConnectError;
 use tonic::body::Body;
+use tonic::codegen::http;
 use tonic::codegen::http::{HeaderValue, Uri};
-use tonic::codegen::{Service, StdError, http};
 use tonic::transport::Endpoint;
 use tower::ServiceExt;
-use tower::util::{BoxCloneSyncService, BoxService};
+use tower::util::BoxService;
 
 use crate::dial::bearer::{self, with_bearer};
+use crate::dial::channel::{Channel, ChannelError};
 use crate::dial::names;
 use crate::dial::rejection::Rejections;
 use crate::dial::tcp::Dialer;
@@ -38,45 +38,6 @@ pub fn endpoint(address: &Address, connect: Duration, keepalive: Duration) -> En
         .http2_keep_alive_interval(keepalive)
         .keep_alive_timeout(keepalive)
         .keep_alive_while_idle(true)
-}
-
-/// A connection for gRPC calls. Clones share it. It is type-erased, so that clients are compiled
-/// only once.
-pub type Channel = BoxCloneSyncService<http::Request<Body>, http::Response<Body>, ChannelError>;
-
-/// The connection could not be made, or it broke.
-#[derive(Debug, thiserror::Error)]
-#[error(transparent)]
-pub struct ChannelError(StdError);
-
-impl ChannelError {
-    /// Wraps a transport error.
-    pub fn new(error: impl Into<StdError>) -> Self {
-        Self(error.into())
-    }
-
-    /// An error after which the call has definitely had no effect.
-    pub(super) fn not_applied(cause: impl Into<StdError>) -> Self {
-        Self::new(NotApplied(ConnectError(cause.into())))
-    }
-}
-
-/// The source is a [`ConnectError`], because callers recognise a call without effect by that type.
-#[derive(Debug, thiserror::Error)]
-#[error("the server rejected the client")]
-struct NotApplied(#[source] ConnectError);
-
-/// Wraps a gRPC service in a [`Channel`].
-pub fn channel<S>(service: S) -> Channel
-where
-    S: Service<http::Request<Body>, Response = http::Response<Body>, Error: Into<StdError>>
-        + Clone
-        + Send
-        + Sync
-        + 'static,
-    S::Future: Send + 'static,
-{
-    BoxCloneSyncService::new(service.map_err(ChannelError::new))
 }
 
 /// The header that carries the id of the cluster that the client expects.

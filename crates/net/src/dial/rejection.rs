@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::rustls::{self, AlertDescription};
 
-use crate::dial::connector::ChannelError;
+use crate::dial::channel::ChannelError;
 use crate::stream::ByteStream;
 
 /// The first byte of a TLS alert. An HTTP/2 server begins with a zero.
