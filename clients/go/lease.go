@@ -239,9 +239,9 @@ func (l *Lease) end(ctx context.Context, how ending) error {
 	case err != nil || !release.hadEnded:
 		return err
 	}
-	loss = l.lostBecause("the cluster had ended it before the release")
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	loss = l.lostBecause("the cluster had ended it before the release" + l.causes())
 	l.recordLoss(loss)
 	return loss
 }

@@ -341,7 +341,7 @@ impl IntoFuture for AcquireBuilder {
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
             let lease = self.claim(&self.target, Duration::ZERO).await?;
-            lease.set_max_hold(self.max_hold);
+            lease.deliver(self.max_hold);
             Ok(lease)
         })
     }

@@ -42,8 +42,6 @@ pub struct LeaseGuard {
 
 impl LeaseGuard {
     pub(crate) fn new(lease: Arc<HeldLease>, client: Client, has_hold_at_least: bool) -> Self {
-        let (key, resource, token) = (lease.key, lease.fenced_as.clone(), lease.token);
-        lease.view.start_monitoring(LeaseLabel { key, resource, token });
         Self {
             lease,
             client,
@@ -53,17 +51,21 @@ impl LeaseGuard {
         }
     }
 
-    /// Gives a stop notice and stops renewing after `max_hold` from now.
-    pub(crate) fn set_max_hold(&self, max_hold: Option<Duration>) {
+    /// Records that the application gets the lease now. The statistics, the log and `max_hold` begin
+    /// here.
+    pub(crate) fn deliver(&self, max_hold: Option<Duration>) {
+        let HeldLease { key, fenced_as, token, view, .. } = &*self.lease;
+        view.start_monitoring(LeaseLabel { key: *key, resource: fenced_as.clone(), token: *token });
         let Some(max_hold) = max_hold else { return };
         let end = Moment::new(self.client.config().clock.read(), max_hold);
         self.lease.view.hold_until(end);
         self.client.session().end(EndRequest::RenewUntil(self.lease.key, end));
     }
 
-    /// Gives a stop notice now, but keeps renewing.
-    pub(crate) fn give_notice(&self) {
-        self.lease.view.give_notice();
+    /// Gives a stop notice now, but keeps renewing. `trouble` is the problem of the shard's worker,
+    /// or `None` for a normal hand-over.
+    pub(crate) fn give_notice(&self, trouble: Option<Arc<str>>) {
+        self.lease.view.give_notice(trouble);
     }
 
     pub(crate) fn lease(&self) -> &Arc<HeldLease> {

@@ -53,8 +53,8 @@ pub(crate) struct LeaseLabel {
 }
 
 impl LeaseLabel {
-    /// Logs the stop notice. Only the hand-over of a shard has no `reason`.
-    pub(crate) fn log_notice(&self, reason: Option<&Loss>) {
+    /// Logs the stop notice. Only the normal hand-over of a shard has no `reason`.
+    pub(crate) fn log_notice(&self, reason: Option<&str>) {
         let Self { resource, token, .. } = self;
         match reason {
             Some(reason) => tracing::warn!(%resource, %token, "stop notice: {reason}"),

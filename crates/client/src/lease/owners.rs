@@ -136,9 +136,10 @@ impl Owners {
             }
             ClaimEvent::Over(outcome) => {
                 if let Some(Owner { release: Some(reply), role, .. }) = self.owners.remove(&key) {
-                    if let (Role::Holding(view), Ok(false)) = (role, &outcome) {
-                        view.on_release_missed();
-                    }
+                    let outcome = match (role, outcome) {
+                        (Role::Holding(view), Ok(false)) => Err(view.on_release_missed().into()),
+                        (_, outcome) => outcome,
+                    };
                     answer(reply, outcome);
                 }
             }

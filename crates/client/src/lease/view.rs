@@ -40,6 +40,8 @@ struct View {
     state: LeaseState,
     /// The reason for the stop notice, unless it is for the hand-over of a shard.
     notice_reason: Option<Loss>,
+    /// The problem for which a worker hands this shard over.
+    worker_trouble: Option<Arc<str>>,
     /// The cause of the loss.
     cause: Option<Arc<str>>,
     /// Set while the lease counts in the statistics and the log: from the end of its acquire until
@@ -75,8 +77,17 @@ impl View {
 impl SharedView {
     pub(crate) fn new(monitor: Arc<Monitor>, validity: Validity, notice: Duration) -> Self {
         let state = validity.state(&monitor.clock.read());
-        let (hold_ends, notice_reason, cause, label) = Default::default();
-        let view = View { validity, notice, hold_ends, state, notice_reason, cause, label };
+        let (hold_ends, notice_reason, worker_trouble, cause, label) = Default::default();
+        let view = View {
+            validity,
+            notice,
+            hold_ends,
+            state,
+            notice_reason,
+            worker_trouble,
+            cause,
+            label,
+        };
         Self { monitor, view: Mutex::new(view), changes: watch::Sender::new(state) }
     }
 
@@ -138,20 +149,24 @@ impl SharedView {
         None
     }
 
-    /// Handles a release that has found no lease. That is a loss if the lease is still within its
-    /// validity, because then another process has ended it.
-    pub(crate) fn on_release_missed(&self) {
+    /// Handles a release that has found no lease. Another process has ended the lease, or the
+    /// release has arrived after the expiry.
+    pub(crate) fn on_release_missed(&self) -> Loss {
         let mut view = self.view.lock();
-        let is_valid = !view.validity.bound().has_come(&self.monitor.clock.read());
-        if let Some(label) = view.label.take_if(|_| is_valid) {
-            self.monitor.record_loss(&label, &LostReason::NotHolder.into());
+        let has_expired = view.validity.bound().has_come(&self.monitor.clock.read());
+        let cause = self.cause_of(&view, LostReason::ValidityExpired).filter(|_| has_expired);
+        let loss = Loss { reason: LostReason::NotHolder, cause };
+        if let Some(label) = view.label.take() {
+            self.monitor.record_loss(&label, &loss);
         }
+        loss
     }
 
     /// Gives a stop notice for the hand-over of a shard.
-    pub(crate) fn give_notice(&self) {
+    pub(crate) fn give_notice(&self, trouble: Option<Arc<str>>) {
         let mut view = self.view.lock();
         if let Ok(remaining) = self.refresh_state(&mut view).remaining() {
+            view.worker_trouble = trouble;
             self.announce(&mut view, LeaseState::Stopping { remaining });
         }
     }
@@ -222,7 +237,8 @@ impl SharedView {
                 self.monitor.record_loss(&label, &loss);
             }
         } else if view.state.should_stop() {
-            label.log_notice(view.notice_reason.as_ref());
+            let reason = view.notice_reason.as_ref().map(Loss::to_string);
+            label.log_notice(reason.as_deref().or(view.worker_trouble.as_deref()));
         }
     }
 }

@@ -139,7 +139,7 @@ impl AcquireBuilder<BTreeSet<String>> {
             let claimed = self.claim_each(began, &mut leases).await;
             let stopping = leases.0.iter().find(|lease| lease.should_stop());
             if claimed.is_ok() && stopping.is_none() {
-                leases.0.iter().for_each(|lease| lease.set_max_hold(self.max_hold));
+                leases.0.iter().for_each(|lease| lease.deliver(self.max_hold));
                 return Ok(leases.into_set());
             }
             // If the cluster does not respond, the releases continue in the background.

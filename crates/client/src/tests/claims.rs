@@ -844,12 +844,12 @@ fn an_unknown_end_reason_ends_a_lease_and_a_wait() {
     let mut waiter = Harness::acquiring(TTL * 9);
     let (attempt, command) = waiter.single_message_at(0);
     waiter.answer(attempt, acquired(&command, WAITING, TTL));
-    for (mut harness, event) in [
-        (Harness::holding(), ClaimEvent::Lost(LostReason::NotHolder)),
-        (waiter, ClaimEvent::Failed(ended.clone().into())),
-    ] {
+    let refuse = |harness: &mut Harness| {
         let (_, (attempt, _)) = harness.next_message();
-        let changes = harness.answer(attempt, Reply::Renewed(vec![Err(ended.clone())]));
-        assert_eq!(changes, [event, ClaimEvent::Over(Ok(false))]);
-    }
+        harness.answer(attempt, Reply::Renewed(vec![Err(ended.clone())]))
+    };
+    let loss = [ClaimEvent::Lost(LostReason::NotHolder), ClaimEvent::Over(Ok(false))];
+    assert_eq!(refuse(&mut Harness::holding()), loss);
+    assert_eq!(refuse(&mut waiter), []);
+    assert!(matches!(waiter.next_message(), (_, (_, Command::Acquire(_)))), "it queues again");
 }

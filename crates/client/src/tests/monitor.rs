@@ -75,9 +75,26 @@ async fn the_cause_of_a_loss_omits_what_happened_before_the_last_confirmed_renew
 async fn the_hand_over_of_a_shard_is_no_warning_and_no_stop_reason() {
     let (_cluster, client, _) = in_memory();
     let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
-    guard.give_notice();
+    guard.give_notice(None);
     assert_eq!((guard.should_stop(), guard.stop_reason()), (true, None));
     assert!(matches!(&log::lines("stop notice")[..], [line] if line.starts_with("INFO")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shard_that_stops_for_a_problem_of_its_worker_logs_that_problem() {
+    let (_cluster, client, _) = in_memory();
+    let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
+    guard.give_notice(Some("no route".into()));
+    let [line] = &log::lines("stop notice")[..] else { panic!("not logged once") };
+    assert!(line.starts_with("WARN") && line.contains("no route"), "{line}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_leases_of_a_failed_acquire_all_are_not_counted() {
+    let (_cluster, client, _) = in_memory();
+    let _guard = within(client.acquire("b").ttl(TTL)).await.unwrap();
+    assert!(within(client.acquire_all(["a", "b"]).ttl(TTL)).await.unwrap_err().is_held());
+    assert_eq!((client.stats().grants, client.stats().held), (1, 1));
 }
 
 #[tokio::test(start_paused = true)]

@@ -268,7 +268,7 @@ async fn a_worker_outlasts_full_quotas_as_failing_but_stops_at_a_permanent_refus
         let shard = next(&shards).await;
         fixture.cluster.inject_fault(1, |faults| faults.refusals = vec![refusal; 2]);
         // The worker must replace a shard that has a stop notice.
-        shard.give_notice();
+        shard.give_notice(None);
         shard.finish();
         assert_eq!(within(shards.next()).await.is_ok(), stays);
         assert!(!stays || fixture.cluster.notes()[0].0 == "shards=1 failing");

@@ -46,6 +46,7 @@ impl Claim {
         match problem {
             // The claim with this request id has ended, which is final in every phase.
             Problem::Refusal(Refusal::Ended { why }) => self.on_claim_ended(*why, step),
+            Problem::Refusal(it) if problem.reason() == "ENDED" => self.on_unknown_end(it, step),
             // The refusal is outdated: a repeated Acquire was granted or queued, or the claim is
             // already ending.
             Problem::Refusal(_) if !matches!(self.phase, Phase::Acquiring) => {}
@@ -112,16 +113,7 @@ impl Claim {
             _ if self.is_ending() && !awaited => {}
             Problem::Refusal(Refusal::Ended { why }) => self.on_claim_ended(*why, step),
             Problem::Refusal(Refusal::NotHolder { .. }) => self.on_unknown_claim(step),
-            // The claim has ended, for a reason that a newer server has added.
-            Problem::Refusal(refusal) if problem.reason() == "ENDED" => {
-                self.unsettled = 0;
-                match self.phase {
-                    Phase::Held { .. } => self.mark_lost(LostReason::NotHolder, step),
-                    Phase::Acquiring | Phase::Accepted => self.refuse(refusal.clone(), step),
-                    Phase::Ending(_) => self.on_end_confirmed(false, step),
-                    Phase::Over => {}
-                }
-            }
+            Problem::Refusal(it) if problem.reason() == "ENDED" => self.on_unknown_end(it, step),
             _ if awaited => {
                 self.mark_uncertain(step);
                 self.schedule_retry(retry_after, step);
@@ -296,6 +288,20 @@ impl Claim {
             (Phase::Acquiring | Phase::Accepted, _) => {
                 self.refuse(Refusal::Ended { why }, step);
             }
+        }
+    }
+
+    /// Handles the end of a claim for a reason that a newer server has added.
+    fn on_unknown_end(&mut self, refusal: &Refusal, step: &mut Step<'_>) {
+        self.unsettled = 0;
+        match self.phase {
+            Phase::Held { .. } => self.mark_lost(LostReason::NotHolder, step),
+            Phase::Acquiring | Phase::Accepted if self.acquire.wait.is_none() => {
+                self.refuse(refusal.clone(), step);
+            }
+            Phase::Acquiring | Phase::Accepted => self.reacquire(step),
+            Phase::Ending(_) => self.on_end_confirmed(false, step),
+            Phase::Over => {}
         }
     }
 

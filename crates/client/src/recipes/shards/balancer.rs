@@ -13,6 +13,7 @@ use leasehold_types::FencingToken;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
+use super::group::Share;
 use super::{Shard, ShardsBuilder};
 use crate::error::Error;
 use crate::lease::guard::LeaseGuard;
@@ -67,7 +68,7 @@ impl<'a> Balancer<'a> {
     /// claims.
     pub(super) async fn run(
         &mut self,
-        mut shares: watch::Receiver<usize>,
+        mut shares: watch::Receiver<Share>,
     ) -> Result<Infallible, Error> {
         let (options, runtime, failing_until) = (self.options, self.runtime(), self.failing_until);
         // A claim waits through outages, so it fails only for a cause such as a full quota.
@@ -76,10 +77,11 @@ impl<'a> Balancer<'a> {
         let claim = || options.retry(attempt).boxed();
         let mut waiting = Vec::new();
         loop {
-            let share = *shares.borrow_and_update();
+            let share = shares.borrow_and_update().clone();
+            let missing = share.as_ref().map_or(0, |it| it.saturating_sub(self.active.len()));
             // Dropping a claim cancels it, or releases it if it has just been granted.
-            waiting.resize_with(share.saturating_sub(self.active.len()).min(WAITING_MAX), claim);
-            self.stop_excess_shards(share);
+            waiting.resize_with(missing.min(WAITING_MAX), claim);
+            self.stop_excess_shards(&share);
             let is_waiting = !waiting.is_empty();
             let grant = async {
                 let (lease, index, _) = select_all(&mut waiting).await;
@@ -99,18 +101,19 @@ impl<'a> Balancer<'a> {
         }
     }
 
-    /// Stops all shards, and waits for their work.
-    pub(super) async fn drain(mut self) {
-        self.stop_excess_shards(0);
+    /// Stops all shards, and waits for their work. `error` is the one for which the worker leaves.
+    pub(super) async fn drain(mut self, error: Option<&Error>) {
+        let trouble = |error| Err(format!("its worker leaves the group: {error}").into());
+        self.stop_excess_shards(&error.map_or(Ok(0), trouble));
         while self.supervisors.next().await.is_some() {}
     }
 
     /// Gives a stop notice to the newest shards.
-    fn stop_excess_shards(&mut self, share: usize) {
-        while self.active.len() > share
+    fn stop_excess_shards(&mut self, share: &Share) {
+        while self.active.len() > *share.as_ref().unwrap_or(&0)
             && let Some((_, lease)) = self.active.pop_last()
         {
-            lease.give_notice();
+            lease.give_notice(share.clone().err());
         }
     }
 
@@ -191,7 +194,7 @@ async fn supervise(
         result = &mut work => result.is_ok(),
         () = notice(&lease).then(|()| runtime.sleep(ttl)) => {
             tracing::warn!(
-                "the work on {name} is still running {ttl:?} after the stop notice; the shard is \
+                "the work on {name} is still running {ttl:?} after its notice; the shard is \
                  not released until the work returns"
             );
             work.await.is_ok()
@@ -234,7 +237,7 @@ mod tests {
             balancer.back_off(leases[shard].clone());
             assert_eq!(failing.has_changed().unwrap(), is_failing, "{seconds} s, shard {shard}");
         }
-        balancer.stop_excess_shards(1);
+        balancer.stop_excess_shards(&Ok(1));
         assert_eq!(leases.each_ref().map(|lease| lease.should_stop()), [false, true]);
 
         // A shard whose token is refused keeps its place in the share until its backoff ends.

@@ -12,6 +12,9 @@ use tokio::time::Instant;
 
 use crate::lease::watch::{WatchEvent, WatchEventKind};
 
+/// The number of shards that a worker should have, or the problem for which it must stop all.
+pub(super) type Share = Result<usize, std::sync::Arc<str>>;
+
 /// A worker flaps if its lease has expired twice within this many ttls.
 const FLAP_WINDOW_TTLS: u32 = 10;
 /// Other workers ignore the next lease of a flapping worker for this many ttls.

@@ -9,8 +9,9 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::ShardsBuilder;
-use super::group::{Group, WorkerNote};
+use super::group::{Group, Share, WorkerNote};
 use crate::error::Error;
+use crate::lease::claim::WorkReport;
 use crate::lease::guard::LeaseGuard;
 use crate::lease::unary::Listing;
 
@@ -19,16 +20,17 @@ const EXPIRY_MARGIN: Duration = Duration::from_secs(2);
 
 pub(super) struct Membership<'a> {
     pub(super) options: &'a ShardsBuilder,
-    pub(super) share: watch::Sender<usize>,
+    pub(super) share: watch::Sender<Share>,
     pub(super) failing_until: &'a watch::Sender<Instant>,
 }
 
-/// The worker's own lease. No work runs under it, so its end never counts as abandoned.
+/// The worker's own lease. No work runs under it, so it needs no lock-delay.
 struct WorkerLease(LeaseGuard);
 
 impl Drop for WorkerLease {
     fn drop(&mut self) {
-        drop(self.0.discard());
+        let is_abandoned = self.0.stop_reason().is_some();
+        drop(self.0.send_end(WorkReport { work_stopped: true, is_abandoned }));
     }
 }
 
@@ -47,13 +49,16 @@ impl Membership<'_> {
             let WorkerLease(lease) = &WorkerLease(self.acquire().await?);
             tokio::select! {
                 biased;
-                () = lease.notice() => self.share.send_replace(0),
+                () = lease.notice() => {}
                 failure = self.announce_failures(lease) => return failure,
                 failure = self.track_group(lease) => return failure,
-            };
+            }
             if options.client().is_closed() {
                 return Err(Error::Closed);
             }
+            let why = lease.stop_reason().map(|loss| loss.to_string()).unwrap_or_default();
+            let trouble = format!("the lease of its worker ends: {why}");
+            self.share.send_modify(|share| *share = Err(trouble.into()));
             tracing::warn!(
                 "{name} could not keep its lease; the worker is stopping its shards and \
                 rejoining the group"
@@ -141,11 +146,11 @@ impl Membership<'_> {
         group.workers = workers(listing).map(|(token, _, note)| (token, note)).collect();
         // Publish the share before the watch starts, because other workers are already releasing
         // shards.
-        self.share.send_replace(group.share(runtime.now()));
+        self.share.send_modify(|share| *share = Ok(group.share(runtime.now())));
         let mut events = client.watch(&self.options.prefix, Some(listing.revision)).await?;
         loop {
             let now = runtime.now();
-            self.share.send_replace(group.share(now));
+            self.share.send_modify(|share| *share = Ok(group.share(now)));
             let event = tokio::select! {
                 biased;
                 event = events.next() => event,

@@ -151,7 +151,7 @@ impl ShardsBuilder {
         granted: mpsc::UnboundedSender<Shard>,
         leave: &Notify,
     ) -> Result<(), Error> {
-        let (share, shares) = watch::channel(0);
+        let (share, shares) = watch::channel(Ok(0));
         let failing_until = &watch::Sender::new(self.client().config().runtime.now());
         let membership = Membership { options: self, share, failing_until };
         let mut balancer = Balancer::new(self, granted, failing_until);
@@ -163,7 +163,7 @@ impl ShardsBuilder {
             Err(error) = membership.run() => Err(error),
             Err(error) = balancer.run(shares) => Err(error),
         };
-        balancer.drain().await;
+        balancer.drain(result.as_ref().err()).await;
         if let Err(error) = self.client().flush().await {
             let worker = &self.membership.target;
             tracing::warn!("{worker} has left, but its shards may stay idle for a ttl: {error}");

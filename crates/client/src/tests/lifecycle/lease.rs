@@ -110,7 +110,7 @@ impl Lease {
 
     pub fn give_notice(&mut self, now: u64) {
         if let Some(guard) = &self.guard {
-            guard.give_notice();
+            guard.give_notice(None);
             self.is_handed_over |= !self.must_stop();
             self.notice_at = self.notice_at.or(self.is_handed_over.then_some(now));
         }
@@ -308,9 +308,10 @@ impl Lease {
             LeaseState::Stopping { .. } => assert_eq!((notices.len(), losses.len()), (1, 0)),
             LeaseState::Held { .. } | LeaseState::Uncertain { .. } => assert_eq!(losses, [""; 0]),
             LeaseState::Lost { reason: LostReason::Released } => {
-                let is_forced = facts.cluster.end_reason(self.request) == Some(EndReason::Forced);
+                let why = facts.cluster.end_reason(self.request);
+                let is_own_end = matches!(why, Some(EndReason::Released | EndReason::Cancelled));
                 facts.states.reach_if(!losses.is_empty(), "release logs a loss");
-                assert!(losses.len() <= usize::from(is_forced), "{losses:?}");
+                assert!(losses.len() <= usize::from(!is_own_end), "{losses:?}");
             }
             LeaseState::Lost { reason } => {
                 let [line] = &losses[..] else { panic!("{reason:?} is logged as {losses:?}") };
