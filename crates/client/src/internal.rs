@@ -89,6 +89,13 @@ pub fn expected_loss(lease: &LeaseGuard) -> Loss {
     lease.lease().view.expected_loss()
 }
 
+/// Logs and counts the lease's [stop reason](LeaseGuard::stop_reason) as its loss, unless a loss is
+/// already logged. Call it before you report work that a stop notice has interrupted as a lost
+/// lease. It also works after the release. Without a stop reason, it does nothing.
+pub fn report_interruption(lease: &LeaseGuard) {
+    lease.lease().view.report_interruption();
+}
+
 /// Fails with `WRONG_DATABASE` if the client's stores do not all use the same database.
 pub async fn check_one_database(store: &StoreClient) -> Result<(), Error> {
     store.database_id().await.map(drop)

@@ -58,6 +58,11 @@ impl View {
         self.state.remaining().err().map(|reason| Loss { reason, cause: self.cause.clone() })
     }
 
+    fn stop_reason(&self) -> Option<Loss> {
+        let loss = self.loss().filter(|loss| loss.reason != LostReason::Released);
+        loss.or_else(|| self.notice_reason.clone())
+    }
+
     fn state(&self, now: &Reading) -> LeaseState {
         let is_hold_over = self.is_hold_over(now);
         let state = self.validity.state(now);
@@ -108,8 +113,19 @@ impl SharedView {
     pub(crate) fn stop_reason(&self) -> Option<Loss> {
         let mut view = self.view.lock();
         self.refresh_state(&mut view);
-        let loss = view.loss().filter(|loss| loss.reason != LostReason::Released);
-        loss.or_else(|| view.notice_reason.clone())
+        view.stop_reason()
+    }
+
+    /// See [`report_interruption`](crate::internal::report_interruption).
+    pub(crate) fn report_interruption(&self) -> Option<Loss> {
+        let mut view = self.view.lock();
+        self.refresh_state(&mut view);
+        let loss = view.stop_reason()?;
+        if let Some(label) = view.label.take() {
+            self.monitor.move_deadline(&label, view.validity.bound(), None);
+            self.monitor.record_loss(&label, &loss);
+        }
+        Some(loss)
     }
 
     /// The loss that follows if no further renewal succeeds.

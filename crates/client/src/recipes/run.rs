@@ -18,7 +18,8 @@ impl AcquireBuilder {
     /// # Errors
     /// * The error of [`Client::acquire`](crate::Client::acquire), or of `work`.
     /// * [`Error::Lost`] if the lease got a stop notice or was lost before `work` returned,
-    ///   whatever its result is. The work may then be incomplete.
+    ///   whatever its result is. The work may then be incomplete. This is logged and counted as a
+    ///   loss.
     ///
     /// # Examples
     /// ```no_run
@@ -40,7 +41,7 @@ impl AcquireBuilder {
             result = work(&lease) => Some(result),
         };
         // Closing the client ends the lease without a stop reason.
-        let stop_reason = lease.stop_reason().or_else(|| lease.check().err());
+        let stop_reason = lease.lease().view.report_interruption().or_else(|| lease.check().err());
         // The response is of no use once the lease has expired.
         let config = client.config();
         let limit = lease.bound().remaining(&config.clock.read()).min(config.request_timeout);
@@ -50,7 +51,8 @@ impl AcquireBuilder {
             Some(Err(lost @ Error::Lost(_))) => return Err(lost.into()),
             _ if stop_reason.is_some() => {}
             _ => tracing::warn!(
-                resource = lease.resource(),
+                resource = %lease.resource(),
+                token = %lease.token(),
                 "the work has finished, but the release of its lease is not confirmed"
             ),
         }

@@ -4,11 +4,12 @@ use std::future::pending;
 use std::sync::Arc;
 
 use super::support::fake_lease::FakeCluster;
-use super::support::{ManualClock, ms, until, within};
+use super::support::{ManualClock, log, ms, until, within};
 use crate::lease::message::Command;
 use crate::{Client, Error, LeaseGuard, LostReason};
 
 fn start() -> (FakeCluster, Client, Arc<ManualClock>) {
+    log::capture();
     let clock = Arc::default();
     let (cluster, config) = FakeCluster::in_memory(&clock);
     cluster.serve_sessions();
@@ -57,6 +58,7 @@ async fn a_stop_notice_cancels_the_work_before_the_lease_ends() {
     });
     assert_eq!(lost_reason(within(run).await), LostReason::MaxHold);
     assert!(cluster.is_free("r") && !was_released(&cluster));
+    assert_eq!((log::lines("lease lost: it has reached").len(), client.stats().losses), (1, 1));
 }
 
 #[tokio::test(start_paused = true)]
@@ -68,7 +70,20 @@ async fn work_that_succeeds_after_a_stop_notice_or_a_loss_is_reported_as_lost() 
             Ok(())
         });
         assert_eq!(lost_reason(within(run).await), LostReason::MaxHold);
+        assert_eq!((log::lines("lease lost").len(), client.stats().losses), (1, 1));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_release_after_a_stop_notice_is_a_loss_only_if_it_is_reported_as_an_interruption() {
+    let (_cluster, client, clock) = start();
+    let lease = within(client.acquire("r").max_hold(ms(100))).await.unwrap();
+    crate::internal::report_interruption(&lease);
+    clock.advance(ms(100));
+    within(lease.end(true)).await.unwrap();
+    assert_eq!(client.stats().losses, 0);
+    (0..2).for_each(|_| crate::internal::report_interruption(&lease));
+    assert_eq!((log::lines("lease lost").len(), client.stats().losses), (1, 1));
 }
 
 #[tokio::test(start_paused = true)]
@@ -101,4 +116,5 @@ async fn finished_work_succeeds_even_if_its_release_is_not_confirmed() {
     });
     assert_eq!(within(run).await, Ok(7));
     assert!(!cluster.is_free("r"));
+    assert_eq!(log::lines("is not confirmed resource=r token=1").len(), 1);
 }
