@@ -83,6 +83,15 @@ pub fn end_with(
     lease.send_end(report)
 }
 
+/// Calls [`LeaseGuard::end`] on each lease of a set. If one has a
+/// [stop reason](LeaseGuard::stop_reason), the cluster's history says "abandoned" for all.
+pub fn end_all(
+    leases: &[&LeaseGuard],
+    work_stopped: bool,
+) -> Vec<impl Future<Output = Result<(), Error>> + use<>> {
+    LeaseGuard::end_all(leases, work_stopped)
+}
+
 /// The loss that follows if no further renewal succeeds. For a program that stops its work without
 /// a stop notice.
 pub fn expected_loss(lease: &LeaseGuard) -> Loss {

@@ -288,10 +288,23 @@ impl LeaseGuard {
     /// [`Error::Lost`] if the lease had already ended, or [`Error::Fault`] if the cluster did not
     /// confirm the release in time.
     pub fn end(&self, work_stopped: bool) -> impl Future<Output = Result<(), Error>> + use<> {
-        self.send_end(WorkReport {
+        self.send_end(self.work_report(work_stopped, self.stop_reason().is_some()))
+    }
+
+    /// Ends leases that protect the same work. If one has a reason to stop, all count as abandoned.
+    pub(crate) fn end_all(
+        leases: &[&Self],
+        work_stopped: bool,
+    ) -> Vec<impl Future<Output = Result<(), Error>> + use<>> {
+        let is_interrupted = leases.iter().any(|lease| lease.stop_reason().is_some());
+        leases.iter().map(|it| it.send_end(it.work_report(work_stopped, is_interrupted))).collect()
+    }
+
+    const fn work_report(&self, work_stopped: bool, is_interrupted: bool) -> WorkReport {
+        WorkReport {
             work_stopped: work_stopped && !self.has_hold_at_least,
-            is_abandoned: !work_stopped || self.stop_reason().is_some(),
-        })
+            is_abandoned: !work_stopped || is_interrupted,
+        }
     }
 
     /// Ends a lease that the application never received.

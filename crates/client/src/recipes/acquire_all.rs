@@ -69,7 +69,8 @@ impl LeaseSet {
         select_all(self.iter().map(|lease| Box::pin(lease.lost()))).await.0
     }
 
-    /// Releases all leases, as [`LeaseGuard::release`] does.
+    /// Releases all leases, as [`LeaseGuard::release`] does. If one of them has a
+    /// [reason to stop](LeaseGuard::stop_reason), the cluster's history says "abandoned" for all.
     ///
     /// # Errors
     /// [`Error::Lost`] if a lease had already ended. Otherwise [`Error::Fault`] if a release was
@@ -87,7 +88,8 @@ impl LeaseSet {
     }
 
     async fn end(self, work_stopped: bool) -> Result<(), Error> {
-        let answers = join_all(self.iter().map(|lease| lease.end(work_stopped))).await;
+        let answers =
+            join_all(LeaseGuard::end_all(&Vec::from_iter(self.iter()), work_stopped)).await;
         let errors = answers.into_iter().filter_map(Result::err);
         errors.min_by_key(|error| !matches!(error, Error::Lost(_))).map_or(Ok(()), Err)
     }

@@ -671,3 +671,22 @@ async fn a_cluster_id_conflict_does_not_hide_an_unknown_outcome() {
         assert!(error.reason() == "OUTCOME_UNKNOWN" && error.to_string().contains("another"));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_release_of_a_set_abandons_all_leases_if_one_has_a_stop_notice_or_is_lost() {
+    for is_lost in [false, true] {
+        let (cluster, client, clock) = in_memory();
+        let set = within(client.acquire_all(["a", "b", "c"]).ttl(TTL)).await.unwrap();
+        let view = &set[1].lease().view;
+        match is_lost {
+            true => _ = view.mark_lost(LostReason::BelowFloor { token: 1, floor: 2 }),
+            false => view.hold_until(crate::Moment::new(clock.read(), ms(0))),
+        }
+        assert_eq!(within(set.release()).await.is_err(), is_lost);
+        let ends = cluster.ends();
+        let is_abandoned = |end: &&Command| {
+            matches!(end, Command::Release { work_stopped: true, is_abandoned: true, .. })
+        };
+        assert_eq!(ends.iter().filter(is_abandoned).count(), 3, "{ends:?}");
+    }
+}
