@@ -19,7 +19,7 @@ use futures_util::{FutureExt, StreamExt};
 use leasehold_api::Problem;
 use leasehold_clock::Reading;
 use leasehold_net::no_response_message;
-use leasehold_types::{Address, Fault};
+use leasehold_types::{AccessRefusal, Address, Fault};
 
 use crate::config::CheckedConfig;
 use crate::lease::claims::Claims;
@@ -28,6 +28,7 @@ use crate::lease::wire::Welcome;
 use crate::random::number_below;
 use crate::transport::backoff::{Backoff, MAX_DELAY};
 use crate::transport::channels::{CONNECT_TIMEOUTS_MAX, is_resolved, known_addresses};
+use crate::transport::denials::Denials;
 use crate::transport::endpoints::Endpoints;
 use crate::transport::identity::Identity;
 
@@ -70,6 +71,7 @@ pub(crate) struct ConnectionManager {
     started: Reading,
     state: State,
     endpoints: Endpoints,
+    denials: Denials,
     /// The leader's address, if the connected node is not the leader.
     leader_elsewhere: Option<Address>,
     /// A connection attempt in progress.
@@ -87,6 +89,7 @@ impl ConnectionManager {
         let first = usize::try_from(number_below(&*config.random, count)).unwrap_or(0);
         Self {
             endpoints: Endpoints::new(config.endpoints.clone(), first),
+            denials: Denials::default(),
             state: State::Disconnected,
             leader_elsewhere: None,
             dial: None,
@@ -129,13 +132,27 @@ impl ConnectionManager {
         (dialled, connection)
     }
 
-    /// Dials the next endpoint, unless the stream works or a dial is in progress.
-    pub(crate) fn dial_if_needed(&mut self, now: Reading) {
-        if matches!(self.state, State::Connected { .. }) || self.dial.is_some() {
+    /// Whether there is no stream, or its node is slow or keeps failing.
+    pub(crate) const fn needs_stream(&self) -> bool {
+        !matches!(self.state, State::Connected { .. })
+    }
+
+    /// Dials the next endpoint, unless there are no claims, the stream works or a dial is in
+    /// progress.
+    pub(crate) fn dial_if_needed(&mut self, claims: &Claims, now: Reading) {
+        if claims.is_empty() {
+            // These refusals would be out of date when the next claim comes.
+            self.denials.end_round();
+            return;
+        }
+        if !self.needs_stream() || self.dial.is_some() {
             return;
         }
         let addresses = known_addresses(&*self.config.connector, &self.config.endpoints);
         self.endpoints.set_configured(addresses);
+        if let Some(address) = self.denials.untried(self.endpoints.known()).cloned() {
+            return self.dial_after(Duration::ZERO, address);
+        }
         let address = self.endpoints.pick(self.at(&now));
         // The first session needs the cluster id of every endpoint, so query them while dialling.
         if self.redial_pause.is_zero() && self.config.endpoints.len() > 1 {
@@ -174,6 +191,7 @@ impl ConnectionManager {
         let (address, leads) = (&connection.address, welcome.leader_id == Some(welcome.node_id));
         tracing::debug!(%address, node_id = %welcome.node_id, leads, "connected to a node");
         self.endpoints.on_connected(address, leads);
+        self.denials.end_round();
         let old = self.state.take();
         (self.state, self.dial) = (State::Connected { connection, faults_in_a_row: 0 }, None);
         // A node without a leader may be partitioned, so keep the pending dials in that case.
@@ -184,18 +202,28 @@ impl ConnectionManager {
         old
     }
 
+    /// Returns the refusal of the credential, once it is [final](Denials).
     pub(crate) fn on_dial_failed(
         &mut self,
         address: &Address,
         problem: &Problem,
         claims: &Claims,
         now: Reading,
-    ) {
+    ) -> Option<AccessRefusal> {
         if let Problem::Fault(fault) = problem {
             self.endpoints.learn_from(fault);
         }
         self.endpoints.failed(address, self.at(&now));
         self.schedule_redial(claims);
+        match problem {
+            // The node of an open stream still accepts the credential.
+            _ if self.current().is_some() => {}
+            Problem::Access(refusal @ AccessRefusal::NotAuthenticated { .. }) => {
+                self.denials.record_refusal(address, refusal.clone());
+            }
+            _ => self.denials.record_failure(address),
+        }
+        self.denials.take_final(self.endpoints.known())
     }
 
     /// Handles the node's report about the leader and the members.

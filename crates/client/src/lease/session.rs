@@ -306,9 +306,7 @@ impl Session {
         {
             self.claims.on_old_stream_closed(now);
         }
-        if !self.claims.is_empty() {
-            self.connections.dial_if_needed(now);
-        }
+        self.connections.dial_if_needed(&self.claims, now);
         self.connections.follow_leader(now);
         if let Some(connection) = self.connections.current() {
             // The clock is read before anything is sent, because the validity of leases counts from
@@ -432,7 +430,10 @@ impl Session {
                     self.monitor.count_failed_renewals(self.claims.count_due_renewals());
                     self.monitor.record_error(&address, &problem, now);
                 }
-                self.connections.on_dial_failed(&address, &problem, &self.claims, now);
+                let denial = self.connections.on_dial_failed(&address, &problem, &self.claims, now);
+                if let Some(refusal) = denial {
+                    self.claims.deny_acquires(&refusal.into(), now);
+                }
                 match problem {
                     Problem::Fault(fault @ Fault::OtherCluster { .. }) => {
                         // The endpoints never agreed on a cluster. This is a configuration error,
@@ -441,11 +442,8 @@ impl Session {
                             self.claims.refuse_unsent(&fault.into(), now);
                         }
                     }
-                    Problem::Access(refusal @ AccessRefusal::NotAuthenticated { .. })
-                        if self.connections.current().is_none() =>
-                    {
-                        self.claims.deny_acquires(&refusal.into(), now);
-                    }
+                    // Another node may accept the credential.
+                    Problem::Access(AccessRefusal::NotAuthenticated { .. }) => {}
                     problem => self.claims.on_connect_failed(problem, now),
                 }
             }

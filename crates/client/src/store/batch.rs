@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use leasehold_api::pb::store::v1 as pb;
 use leasehold_net::Runtime;
-use leasehold_types::{Fault, StoreRefusal};
+use leasehold_types::{AccessRefusal, Fault, StoreRefusal};
 use parking_lot::Mutex;
 
 use crate::error::{Error, outcome_unknown};
@@ -50,14 +50,19 @@ pub(super) async fn write_batch(
     };
     let send = |link| attempt(&writes, stream_to(link), runtime, &on_error);
     let ended = retrier.call(None, send, should_retry).await;
-    let outcome = |write: Write| match (write.is_settled(), write.answer) {
-        (false, Some(Err(refusal))) => {
-            let why =
-                format!("an earlier attempt got no response; the retry was refused: {refusal}");
-            Err(outcome_unknown(why).into())
+    let outcome = |mut write: Write| {
+        if let Err(refusal @ Error::Denied(_)) = &ended {
+            write.answer.get_or_insert_with(|| Err(refusal.clone()));
         }
-        (_, Some(answer)) => answer,
-        (_, None) => Err(ended.clone().expect_err("a successful attempt answers all writes")),
+        match (write.is_settled(), write.answer) {
+            (false, Some(Err(refusal))) => {
+                let why =
+                    format!("an earlier attempt got no response; the retry was refused: {refusal}");
+                Err(outcome_unknown(why).into())
+            }
+            (_, Some(answer)) => answer,
+            (_, None) => Err(ended.clone().expect_err("a successful attempt answers all writes")),
+        }
     };
     writes.into_inner().into_iter().map(outcome).collect()
 }
@@ -75,13 +80,14 @@ async fn attempt(
         write.attempts_in_doubt += 1;
         answers.push((at, stream.send(write.request.clone())));
     }
-    let mut faults = Vec::new();
+    let mut errors = Vec::new();
     for (at, answer) in answers {
         let answer = answer.await.inspect_err(&on_error);
-        faults.extend(writes.lock()[at].record(answer));
+        errors.extend(writes.lock()[at].record(answer));
     }
-    if let Some(fault) = faults.into_iter().min_by_key(Fault::surely_not_applied) {
-        return Err(fault.into());
+    let is_in_doubt = |error: &Error| matches!(error, Error::Fault(it) if !it.surely_not_applied());
+    if let Some(error) = errors.into_iter().min_by_key(|error| !is_in_doubt(error)) {
+        return Err(error);
     }
     if !writes.lock().iter().all(Write::is_settled) {
         runtime.sleep(LATE_RESPONSE_WAIT).await;
@@ -98,12 +104,16 @@ struct Write {
 }
 
 impl Write {
-    /// Records the response to one attempt. Returns it if it is a fault.
-    fn record(&mut self, answer: WriteOutcome) -> Option<Fault> {
+    /// Records the response to one attempt. Returns it if a retry may get a different one.
+    fn record(&mut self, answer: WriteOutcome) -> Option<Error> {
         match answer {
             Err(Error::Fault(fault)) => {
                 self.attempts_in_doubt -= u32::from(fault.surely_not_applied());
-                return Some(fault);
+                return Some(fault.into());
+            }
+            Err(refusal @ Error::Denied(AccessRefusal::NotAuthenticated { .. })) => {
+                self.attempts_in_doubt -= 1;
+                return Some(refusal);
             }
             answer if consumed_sequence(&answer) => self.answer = Some(answer),
             refusal => {

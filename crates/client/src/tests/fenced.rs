@@ -495,3 +495,25 @@ async fn a_page_may_exceed_its_size_limit_by_one_value() {
     let entries = within(client.fenced(&guard).list("large")).await.unwrap();
     assert!(entries[2].value.len() > leasehold_types::PAGE_BYTES_MAX);
 }
+
+#[tokio::test]
+async fn a_write_is_not_authenticated_only_if_every_store_refuses_and_no_attempt_is_in_doubt() {
+    let Fixture { store, address, guard, .. } = fixture().await;
+    let (other, other_address) = FakeStore::start().await;
+    other.reject_credential();
+    let put = async |endpoints: [&String; 2]| {
+        let config =
+            StoreConfig { endpoints: endpoints.map(Clone::clone).into(), ..Default::default() };
+        let client = StoreClient::with_config(config).unwrap();
+        within(client.write_with("r", guard.token(), 1, vec![Mutation::put("k", "a")])).await
+    };
+    put([&other_address, &address]).await.unwrap();
+    store.inject_faults([WriteFault::AppliedThenSilence]);
+    let in_doubt = async {
+        until("the write", || (store.log().len() == 2).then_some(())).await;
+        store.reject_credential();
+    };
+    let (result, ()) = join(put([&address, &other_address]), in_doubt).await;
+    assert_eq!(result.unwrap_err().reason(), "OUTCOME_UNKNOWN");
+    assert_eq!(put([&address, &other_address]).await.unwrap_err().reason(), "NOT_AUTHENTICATED");
+}

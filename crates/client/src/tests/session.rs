@@ -690,3 +690,32 @@ async fn the_release_of_a_set_abandons_all_leases_if_one_has_a_stop_notice_or_is
         assert_eq!(ends.iter().filter(is_abandoned).count(), 3, "{ends:?}");
     }
 }
+
+#[tokio::test]
+async fn a_waiter_is_not_authenticated_only_if_every_node_refuses_or_fails() {
+    let (cluster, clock) = FakeCluster::start(3).await;
+    cluster.apply(&rival_acquire("r", 9, 0));
+    cluster.advertise_leader("nowhere");
+    let accept_only_on = |accepting| {
+        for node in 1..=3 {
+            cluster.inject_fault(node, |faults| faults.rejects_credential = node != accepting);
+        }
+        (1..=3).for_each(|node| cluster.break_streams(node));
+    };
+    accept_only_on(1);
+    let acquire = client(cluster.endpoints(), &clock).acquire("r").wait(Duration::MAX);
+    let waiter = tokio::spawn(acquire.into_future());
+    // The order changes, so that the client cannot always dial the right node first.
+    for node in [1, 3, 2, 3, 1] {
+        accept_only_on(node);
+        let has_moved = || cluster.log().last().is_some_and(|it| it.node == node);
+        advance_clock_until("the move", &clock, ms(1), || {
+            some_if(has_moved() || waiter.is_finished())
+        })
+        .await;
+        assert!(!waiter.is_finished(), "node {node} accepts the credential");
+    }
+    cluster.inject_fault(2, |faults| faults.down = true);
+    accept_only_on(2);
+    assert_eq!(within(waiter).await.unwrap().unwrap_err().reason(), "NOT_AUTHENTICATED");
+}

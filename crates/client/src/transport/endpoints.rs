@@ -73,6 +73,11 @@ impl Endpoints {
         }
     }
 
+    /// The configured nodes, and the other members.
+    pub(crate) fn known(&self) -> impl Iterator<Item = &Address> {
+        self.configured.iter().chain(&self.others)
+    }
+
     /// The address to dial when there is no stream.
     pub(crate) fn pick(&mut self, at: Duration) -> Address {
         // Clear the leader hint, so that it is tried only once.

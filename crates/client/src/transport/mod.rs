@@ -2,6 +2,7 @@
 
 pub(crate) mod backoff;
 pub(crate) mod channels;
+pub(crate) mod denials;
 pub(crate) mod endpoints;
 pub(crate) mod identity;
 pub(crate) mod pages;

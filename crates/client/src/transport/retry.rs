@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use futures_util::future::{join_all, select_all};
 use leasehold_net::{describe_slow_lookup, for_cluster, no_response_message};
-use leasehold_types::{Address, ClusterId, Fault};
+use leasehold_types::{AccessRefusal, Address, ClusterId, Fault};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -23,6 +23,7 @@ use crate::config::CheckedConfig;
 use crate::error::Error;
 use crate::transport::backoff::Backoff;
 use crate::transport::channels::{Channels, Link, known_addresses};
+use crate::transport::denials::Denials;
 use crate::transport::endpoints::redirect_targets;
 use crate::transport::identity::{Identity, Purpose};
 use crate::transport::timeouts::{self, Timeouts};
@@ -62,6 +63,8 @@ impl Retrier {
     ///
     /// If there is no definite response, returns the first fault after which the request may have
     /// been applied. If there is no such fault, returns the last one.
+    ///
+    /// `NOT_AUTHENTICATED` is a definite response only when it is [final](Denials).
     pub(crate) async fn call<T, Fut: Future<Output = Result<T, Error>>>(
         &self,
         cluster: Option<(&Identity, Purpose)>,
@@ -76,6 +79,7 @@ impl Retrier {
         let mut route = Route::new(self.preferred.load(Ordering::Relaxed));
         let mut unknown: Option<Fault> = None;
         let mut other_clusters_in_a_row = 0;
+        let mut denials = Denials::default();
         let mut open: Vec<Attempt<Fut>> = Vec::new();
         loop {
             let own = match cluster {
@@ -92,7 +96,11 @@ impl Retrier {
             let mut link = self.channels.link_to(&address, runtime.now());
             link.channel = for_cluster(link.channel, own.as_ref());
             let answer = Box::pin(ask(link));
-            let (sent, timeout) = (runtime.now(), timeouts.next_timeout(*request_timeout));
+            let (sent, mut timeout) = (runtime.now(), timeouts.next_timeout(*request_timeout));
+            if denials.is_in_round() {
+                // A timeout can make the refusal final, so a slow node gets more time.
+                timeout = timeout.max(self.config.connect_timeout);
+            }
             open.push(Attempt { address: address.clone(), endpoint: route.at, sent, answer });
             let (mut until, mut is_backing_off) = (deadline.min(sent + timeout), false);
             loop {
@@ -116,6 +124,22 @@ impl Retrier {
                         }
                         fault
                     }
+                    Some((
+                        at,
+                        Err(Error::Denied(refusal @ AccessRefusal::NotAuthenticated { .. })),
+                    )) => {
+                        let not_applied = Fault::Unreachable { why: refusal.to_string() };
+                        denials.record_refusal(&open.remove(at).address, refusal.clone());
+                        let is_over = runtime.now() >= deadline || !should_retry(&not_applied);
+                        if is_over || denials.take_final(&addresses).is_some() {
+                            return Err(refusal.into());
+                        }
+                        if is_backing_off || at < open.len() {
+                            continue;
+                        }
+                        route.on_fault(&not_applied, false);
+                        break;
+                    }
                     Some((_, Err(definite))) => return Err(definite),
                     None if is_backing_off => break,
                     None => {
@@ -138,6 +162,16 @@ impl Retrier {
                     }
                 } else {
                     other_clusters_in_a_row = 0;
+                }
+                match fault {
+                    // A node sends these faults only after it has accepted the credential.
+                    Fault::NoLeader { .. } | Fault::QueueFull { .. } => _ = denials.end_round(),
+                    _ => denials.record_failure(&address),
+                }
+                if let Some(refusal) = denials.take_final(&addresses)
+                    && should_retry(&fault)
+                {
+                    return Err(refusal.into());
                 }
                 // Follow redirects only if the cluster id is known, because the target could belong
                 // to another cluster.
@@ -305,6 +339,39 @@ mod tests {
         };
         let error = retrier.call(None, ask, |_| true).await.unwrap_err();
         assert!(matches!(error, Error::Fault(Fault::OutcomeUnknown { .. })), "{error}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_call_is_not_authenticated_only_if_every_node_refuses_or_fails() {
+        for (nodes, may_repeat, expected) in [
+            (["refuses", "refuses", "accepts"], true, "OK"),
+            (["refuses", "down", "slow"], true, "OK"),
+            (["refuses", "refuses", "refuses"], true, "NOT_AUTHENTICATED"),
+            (["down", "refuses", "hangs"], true, "NOT_AUTHENTICATED"),
+            (["refuses", "no leader", "refuses"], true, "NO_LEADER"),
+            (["refuses", "refuses", "hangs"], false, "OUTCOME_UNKNOWN"),
+        ] {
+            let endpoints = ["0:1", "1:1", "2:1"].map(String::from).into();
+            let config = ClientConfig { endpoints, ..Default::default() };
+            let (retrier, began) = (Retrier::new(config.try_into().unwrap()), Instant::now());
+            let ask = |link: Link| async move {
+                match nodes[link.address.host().parse::<usize>().unwrap()] {
+                    "refuses" => Err(AccessRefusal::NotAuthenticated { why: "new".into() }.into()),
+                    "down" => Err(Fault::Unreachable { why: "down".into() }.into()),
+                    "no leader" => Err(Fault::NoLeader { leader_address: None }.into()),
+                    "hangs" => pending().await,
+                    node => {
+                        let delay_ms = if node == "slow" { 900 } else { 0 };
+                        tokio::time::sleep(Duration::from_millis(delay_ms)).await;
+                        Ok(())
+                    }
+                }
+            };
+            let result = retrier.call(None, ask, |it| may_repeat || it.surely_not_applied()).await;
+            assert_eq!(result.map_or_else(|it| it.reason(), |()| "OK"), expected, "{nodes:?}");
+            let is_fast = began.elapsed() < retrier.config.request_timeout / 2;
+            assert!(is_fast || expected != "NOT_AUTHENTICATED", "{nodes:?}");
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -65,6 +65,7 @@ pub type Fence = (String, Option<u64>, String, bytes::Bytes);
 
 #[derive(Default)]
 struct Shared {
+    rejects_credential: bool,
     mark: (u64, u64),
     value: Vec<u8>,
     revision: u64,
@@ -96,6 +97,11 @@ impl FakeStore {
 
     pub fn inject_faults(&self, faults: impl IntoIterator<Item = WriteFault>) {
         self.shared.lock().faults.extend(faults);
+    }
+
+    /// Refuses new write streams with `NOT_AUTHENTICATED`.
+    pub fn reject_credential(&self) {
+        self.shared.lock().rejects_credential = true;
     }
 
     pub fn raise_mark(&self, token: u64) {
@@ -241,6 +247,9 @@ impl StoreService for FakeStore {
         &self,
         request: Request<Streaming<pb::WriteStreamRequest>>,
     ) -> Result<Response<Self::WriteStreamStream>, Status> {
+        if self.shared.lock().rejects_credential {
+            return Err(super::fake_lease::not_authenticated().into());
+        }
         self.shared.lock().streams += 1;
         let (store, mut requests) = (self.clone(), request.into_inner());
         let (sender, answers) = tokio::sync::mpsc::unbounded_channel();
