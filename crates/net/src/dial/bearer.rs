@@ -21,11 +21,15 @@ use crate::reload::{HIDDEN_PATH, LoadError, Reloadable};
 /// Reads a token, and returns its `Authorization` header.
 pub(super) fn load(file: PathBuf) -> Result<Reloadable<HeaderValue>, LoadError> {
     let header = |contents: &[Vec<u8>]| {
-        let value = [b"Bearer ", contents[0].trim_ascii()].concat();
-        HeaderValue::from_bytes(&value).map(|mut value| {
-            value.set_sensitive(true);
-            value
-        })
+        let token = contents[0].trim_ascii();
+        // A file is empty for a moment while it is rewritten in place.
+        if token.is_empty() {
+            return Err("it is empty, but must contain a bearer token");
+        }
+        let mut value = HeaderValue::from_bytes(&[b"Bearer ", token].concat())
+            .map_err(|_| "it must contain a bearer token on a single line")?;
+        value.set_sensitive(true);
+        Ok(value)
     };
     Reloadable::load(vec![file], header).map_err(|error| match error {
         LoadError::Unreadable { path, source } if path.as_os_str() == HIDDEN_PATH => {
@@ -63,6 +67,19 @@ mod tests {
 
     use super::*;
     use crate::channel;
+
+    #[tokio::test]
+    async fn an_empty_file_is_an_error_and_does_not_replace_a_token() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let error = load(file.path().into()).unwrap_err();
+        assert!(leasehold_types::with_causes(&error).contains("it is empty"), "{error:?}");
+        std::fs::write(&file, "old\n").unwrap();
+        let bearer = load(file.path().into()).unwrap();
+        std::fs::write(&file, " \n").unwrap();
+        while bearer.status().1.is_none() {
+            assert_eq!(*bearer.reload().await, "Bearer old");
+        }
+    }
 
     #[tokio::test]
     async fn a_refused_call_may_be_retried_only_if_the_file_has_another_token() {
