@@ -189,8 +189,8 @@ pub struct Loss {
     /// Why the lease is lost.
     pub reason: LostReason,
     /// What has prevented renewals since the last confirmed one, as text for people: the last error
-    /// with the node's address, and the length of a pause of this process. A suspended machine and
-    /// a blocked runtime also count as pauses.
+    /// of each node with its address, a missing leader, and the total length of the pauses of this
+    /// process. A suspended machine and a blocked runtime also count as pauses.
     pub cause: Option<Arc<str>>,
 }
 

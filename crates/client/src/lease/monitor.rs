@@ -1,9 +1,10 @@
 //! The statistics of a client, and its log of stop notices and losses.
 //!
-//! The monitor also keeps the evidence that explains a loss: the last renewal error, and the pauses
-//! of this process. All leases share that evidence, because they share one stream and one task.
+//! The monitor also keeps the evidence that explains a loss: the last error of each node, a missing
+//! leader, and the pauses of this process. All leases share that evidence, because they share one
+//! stream and one task.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +23,10 @@ use crate::lease::validity::Moment;
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 /// A shorter pause is reported only if there is no error, because a busy machine has many of them.
 const LONG_PAUSE_MIN: Duration = Duration::from_millis(500);
+/// The number of nodes whose last error is kept. A cluster has at most 9 nodes.
+const ERRORS_MAX: usize = 9;
+/// The number of pauses that are kept. Older ones are missing from the sum.
+const PAUSES_MAX: usize = 256;
 
 /// A snapshot of the statistics of a client. See [`Client::stats`](crate::Client::stats).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -81,11 +86,14 @@ struct State {
     deadlines: BTreeMap<(Duration, ClaimKey), Moment>,
     /// The node of the latest stream.
     node: Option<Address>,
-    last_error: Option<(Reading, String)>,
+    /// Whether that node's latest welcome message has named no leader.
+    is_leaderless: bool,
+    /// The last error of each node, newest first.
+    errors: VecDeque<(Address, Reading, String)>,
     /// When the background task last ran.
     awake_at: Reading,
-    /// The end and the length of each pause that is longer than all later ones, oldest first.
-    pauses: Vec<(Reading, Duration)>,
+    /// The end and the length of each pause, newest first.
+    pauses: VecDeque<(Reading, Duration)>,
 }
 
 impl Monitor {
@@ -135,16 +143,22 @@ impl Monitor {
         self.state.lock().counters.failed_renewals += count;
     }
 
-    pub(crate) fn record_connection(&self, address: &Address) {
-        self.state.lock().node = Some(address.clone());
+    /// Records a welcome message on the current stream.
+    pub(crate) fn record_welcome(&self, address: &Address, has_leader: bool) {
+        let mut state = self.state.lock();
+        (state.node, state.is_leaderless) = (Some(address.clone()), !has_leader);
     }
 
     /// Records an error that prevents renewals.
     pub(crate) fn record_error(&self, address: &Address, error: &dyn Display, now: Reading) {
         // A proxy can send an error text of several lines.
-        let (address, text) = (address.to_string(), error.to_string().replace(['\r', '\n'], " "));
-        let text = if text.contains(&address) { text } else { format!("{address}: {text}") };
-        self.state.lock().last_error = Some((now, text));
+        let text = error.to_string().replace(['\r', '\n'], " ");
+        let text =
+            if text.contains(address.as_str()) { text } else { format!("{address}: {text}") };
+        let errors = &mut self.state.lock().errors;
+        errors.retain(|(other, ..)| other != address);
+        errors.push_front((address.clone(), now, text));
+        errors.truncate(ERRORS_MAX);
     }
 
     /// Records that the background task runs.
@@ -152,8 +166,8 @@ impl Monitor {
         let mut state = self.state.lock();
         let length = now.holder_elapsed_since(&std::mem::replace(&mut state.awake_at, now));
         if length >= PAUSE_MIN {
-            state.pauses.retain(|(_, earlier)| *earlier > length);
-            state.pauses.push((now, length));
+            state.pauses.push_front((now, length));
+            state.pauses.truncate(PAUSES_MAX);
         }
     }
 
@@ -161,15 +175,21 @@ impl Monitor {
     pub(crate) fn cause_since(&self, confirmed: &Reading, reason: LostReason) -> Option<Arc<str>> {
         let state = self.state.lock();
         let is_later = |at: &Reading| !at.holder_elapsed_since(confirmed).is_zero();
-        let recorded = state.pauses.iter().find(|(end, _)| is_later(end)).map(|(_, it)| *it);
+        let errors = state.errors.iter().filter(|(_, at, _)| is_later(at));
+        let errors = Vec::from_iter(errors.map(|(.., text)| text.as_str()));
+        let least = if errors.is_empty() { PAUSE_MIN } else { LONG_PAUSE_MIN };
+        let recorded = state.pauses.iter().take_while(|(end, _)| is_later(end)).map(|(_, it)| *it);
         // After a pause, the application can run before the background task does.
         let unrecorded = self.clock.read().holder_elapsed_since(&state.awake_at);
-        let error = state.last_error.as_ref().filter(|(at, _)| is_later(at));
-        let least = if error.is_some() { LONG_PAUSE_MIN } else { PAUSE_MIN };
-        let pause = Some(unrecorded).max(recorded).filter(|length| *length >= least);
+        let pauses = recorded.chain([unrecorded]).filter(|length| *length >= least);
+        let leaderless = state.node.as_ref().filter(|_| state.is_leaderless && !errors.is_empty());
         let parts = [
-            pause.map(|length| format!("this process was paused for {length:.1?}")),
-            error.map(|(_, text)| format!("last renewal error: {text}")),
+            pauses
+                .reduce(Duration::saturating_add)
+                .map(|sum| format!("this process was paused for {sum:.1?}")),
+            leaderless.map(|node| format!("{node} has reported that there is no leader")),
+            (!errors.is_empty())
+                .then(|| format!("last renewal error: {}", errors.join("; before that: "))),
         ];
         let cause = parts.into_iter().flatten().reduce(|all, part| format!("{all}; {part}"));
         // Timeouts adapt to a slow node, so a lease can also expire before any attempt times out.

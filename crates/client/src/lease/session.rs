@@ -257,6 +257,9 @@ impl Session {
             }
             Event::NodeMessage(Ok(NodeMessage::Welcome(welcome))) => {
                 self.claims.record_activity(now);
+                if let Some(Connection { address, .. }) = self.connections.current() {
+                    self.monitor.record_welcome(address, welcome.leader_id.is_some());
+                }
                 self.connections.on_welcome(&welcome, now);
             }
             Event::NodeMessage(Ok(NodeMessage::Ignored)) => {}
@@ -428,6 +431,9 @@ impl Session {
                 tracing::debug!(%address, %problem, "cannot connect to a node");
                 if self.connections.current().is_none() {
                     self.monitor.count_failed_renewals(self.claims.count_due_renewals());
+                }
+                // While the stream works, an unreachable leader does not prevent renewals.
+                if self.connections.needs_stream() {
                     self.monitor.record_error(&address, &problem, now);
                 }
                 let denial = self.connections.on_dial_failed(&address, &problem, &self.claims, now);
@@ -454,7 +460,7 @@ impl Session {
         // Leases granted on the previous stream must get that stream's cluster id.
         self.report(now);
         self.close_streams_to_old_cluster(now);
-        self.monitor.record_connection(&connection.address);
+        self.monitor.record_welcome(&connection.address, welcome.leader_id.is_some());
         self.owners.cluster_id = Some(welcome.cluster_id.clone());
         if let Some(old) = self.connections.on_connected(connection, welcome, now) {
             if self.old_streams.len() == OLD_STREAMS_MAX {

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold_clock::Clock;
+
 use super::support::fake_lease::FakeCluster;
 use super::support::{ManualClock, advance_clock_until, log, ms, until, within};
 use crate::{Client, LostReason};
@@ -110,4 +112,38 @@ async fn the_wait_time_includes_a_cancelled_acquire_and_survives_close() {
     within(client.close()).await.unwrap();
     let expected = crate::Stats { grants: 1, wait_time: ms(300), ..Default::default() };
     assert_eq!(client.stats(), expected);
+}
+
+#[tokio::test]
+async fn the_cause_after_a_lost_quorum_names_the_missing_leader_and_each_node() {
+    let (cluster, clock) = FakeCluster::start(3).await;
+    [1, 3].into_iter().for_each(|node| cluster.inject_fault(node, |faults| faults.down = true));
+    let client = super::support::client(cluster.endpoints(), &clock);
+    let guard = within(client.acquire("r").ttl(TTL * 10)).await.unwrap();
+    cluster.inject_fault(2, |faults| faults.mute = true);
+    cluster.lead(0);
+    clock.advance(TTL * 3);
+    let silent = format!("no response from {}", cluster.endpoint(2));
+    let parts = [cluster.endpoint(1), cluster.endpoint(3), silent, "there is no leader".into()];
+    advance_clock_until("the whole cause", &clock, ms(10), || {
+        let cause = crate::internal::expected_loss(&guard).to_string();
+        parts.iter().all(|part| cause.contains(part)).then_some(())
+    })
+    .await;
+}
+
+#[test]
+fn the_cause_has_the_sum_of_the_pauses_since_the_last_confirmed_renewal() {
+    let clock = Arc::new(ManualClock::default());
+    let monitor = crate::lease::monitor::Monitor::new(clock.clone());
+    let pause = |length| {
+        clock.advance(ms(length));
+        monitor.record_awake(clock.read());
+    };
+    pause(9_000);
+    let confirmed = clock.read();
+    [1_000, 100, 3_000, 2_000].into_iter().for_each(pause);
+    clock.advance(ms(500));
+    let cause = monitor.cause_since(&confirmed, LostReason::ValidityExpired);
+    assert_eq!(cause.as_deref(), Some("this process was paused for 6.5s"));
 }
