@@ -199,7 +199,7 @@ fn within(
 /// Parses `host:port`, with an optional scheme that must match the connector: `http://` without
 /// TLS, `https://` with it.
 fn parse_endpoint(at: usize, text: &str, connector: &dyn Connector) -> Result<Address, BadField> {
-    let bad = |allowed| BadField::new(format!("endpoints[{at}]"), format!("{text:?}"), allowed);
+    let bad = |allowed| BadField::new(format!("endpoints[{at}]"), Address::quote(text), allowed);
     let bare = match (text.split_once("://"), connector.is_encrypted()) {
         (Some(("http", bare)), false) | (Some(("https", bare)), true) => bare,
         (Some(("https", _)), false) => {

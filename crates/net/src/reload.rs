@@ -260,6 +260,7 @@ mod tests {
         for secret in [
             &"a1".repeat(16),
             "hunter2",
+            "hunter2.abc",
             "eyJhbGciOiJub25lIn0.eyJzdWIiOiJhIn0.c2ln",
             "-----BEGIN KEY",
             "postgres://ann:word@host/ca.pem",

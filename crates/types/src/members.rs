@@ -2,6 +2,7 @@
 
 use alloc::borrow::Cow;
 use alloc::format;
+use alloc::string::String;
 use alloc::string::ToString;
 use alloc::sync::Arc;
 use core::fmt;
@@ -41,7 +42,16 @@ impl Address {
                                \"lease-1:7100\" or \"[::1]:7100\"";
         match text.rsplit_once(':').is_some_and(|(host, port)| is_host(host) && is_port(port)) {
             true => Ok(Self(Arc::from(text))),
-            false => Err(BadField::new(field, format!("{text:?}"), ALLOWED)),
+            false => Err(BadField::new(field, Self::quote(text), ALLOWED)),
+        }
+    }
+
+    /// Quotes an invalid address for an error. Hides everything before an `@`, because a URL can
+    /// have a password there.
+    pub fn quote(text: &str) -> String {
+        match text.rsplit_once('@') {
+            Some((_, rest)) => format!("{:?}", format!("***@{rest}")),
+            None => format!("{text:?}"),
         }
     }
 

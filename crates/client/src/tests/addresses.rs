@@ -142,3 +142,14 @@ async fn two_databases_behind_one_dns_name_are_detected_even_if_they_are_slow() 
         within(store.unwrap().write_with("r", FencingToken::new(5).unwrap(), 1, vec![])).await;
     assert_eq!(written, Err(Error::Store(StoreRefusal::WrongDatabase)));
 }
+
+#[test]
+fn an_error_hides_the_password_in_an_endpoint() {
+    for text in ["https://app:SECRET@host:1", "http://SECRET@host:1", "app:SECRET@SECRET@host:1"] {
+        let config = crate::ClientConfig { endpoints: vec![text.into()], ..Default::default() };
+        let of_address = leasehold_types::Address::new("address", text).unwrap_err().to_string();
+        for error in [crate::Client::new(config).unwrap_err().to_string(), of_address] {
+            assert!(error.contains("@host:1") && !error.contains("SECRET"), "{error}");
+        }
+    }
+}
