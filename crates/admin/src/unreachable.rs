@@ -82,6 +82,9 @@ fn tls_error(cause: Cause<'_>) -> Option<Error> {
 const fn remedy_for(rejection: TlsRejection) -> &'static str {
     match rejection {
         TlsRejection::PlainText => "pass --ca, or set LEASEHOLD_CA",
+        TlsRejection::Http1 => {
+            "pass --ca or set LEASEHOLD_CA, enable HTTP/2 on the proxy, or check the port"
+        }
         TlsRejection::NoCertificate => {
             "pass --cert and --key, or set LEASEHOLD_CERT and LEASEHOLD_KEY"
         }

@@ -18,6 +18,8 @@ use crate::stream::ByteStream;
 
 /// The first byte of a TLS alert. An HTTP/2 server begins with a zero.
 const ALERT: u8 = 0x15;
+/// The start of an HTTP/1 response. A proxy such as nginx sends one instead of an alert.
+const HTTP1: &[u8] = b"HTTP/1.";
 
 /// Why a server has rejected the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -25,6 +27,8 @@ const ALERT: u8 = 0x15;
 pub enum TlsRejection {
     /// The server uses TLS, but the client does not.
     PlainText,
+    /// The server responds with HTTP/1.1. It may be a proxy that needs TLS, or lacks HTTP/2.
+    Http1,
     /// The client has presented no certificate.
     NoCertificate,
     /// The server does not trust the client's certificate.
@@ -38,6 +42,10 @@ impl TlsRejection {
     pub const fn problem(self) -> &'static str {
         match self {
             Self::PlainText => "the server seems to use TLS",
+            Self::Http1 => {
+                "the server responds with HTTP/1.1, so it may be a proxy that needs TLS or lacks \
+                 HTTP/2"
+            }
             Self::NoCertificate => "the server requires a client certificate",
             Self::UntrustedCertificate => "the server does not trust the client certificate",
             Self::ExpiredCertificate => "the client certificate has expired, or is not valid yet",
@@ -47,6 +55,7 @@ impl TlsRejection {
     const fn remedy(self) -> &'static str {
         match self {
             Self::PlainText => "set LEASEHOLD_CA to the CA of the server's certificate",
+            Self::Http1 => "set LEASEHOLD_CA, enable HTTP/2 on the proxy, or check the port",
             Self::NoCertificate => "set LEASEHOLD_CERT and LEASEHOLD_KEY",
             Self::UntrustedCertificate => {
                 "set LEASEHOLD_CERT and LEASEHOLD_KEY to a certificate from the server's `tls.ca`"
@@ -126,7 +135,7 @@ impl WatchedStream {
     ) -> Poll<io::Result<T>> {
         if self.rejections.is_some() && matches!(written, Poll::Ready(Err(_))) {
             // The read records the alert. The caller gets the error of the write.
-            let _ = self.poll_read(context, &mut ReadBuf::new(&mut [0]));
+            let _ = self.poll_read(context, &mut ReadBuf::new(&mut [0; HTTP1.len()]));
         }
         written
     }
@@ -146,6 +155,7 @@ impl AsyncRead for WatchedStream {
                 Ok(()) if buffer.filled().get(before) == Some(&ALERT) => {
                     Some(TlsRejection::PlainText)
                 }
+                Ok(()) if buffer.filled()[before..].starts_with(HTTP1) => Some(TlsRejection::Http1),
                 Ok(()) => None,
                 Err(error) => TlsRejection::from_error(error),
             };
@@ -209,9 +219,14 @@ mod tests {
         let address = Address::new("node", &listener.local_addr().unwrap().to_string()).unwrap();
         let channel = TcpConnector.connect_lazily(endpoint(&address, TIMEOUT, TIMEOUT));
         let alert = &[ALERT, 3, 3, 0, 2, 2, 50][..];
-        for (response, has_hint, is_not_applied) in
-            [(alert, true, true), (alert, true, true), (&[], false, false), (alert, true, false)]
-        {
+        let http1 = &b"HTTP/1.1 400 Bad Request\r\n\r\n"[..];
+        for (response, has_hint, is_not_applied) in [
+            (alert, true, true),
+            (alert, true, true),
+            (http1, true, true),
+            (&[], false, false),
+            (alert, true, false),
+        ] {
             let serve = async {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 stream.write_all(response).await.unwrap();
