@@ -335,6 +335,8 @@ async fn lock_prints_a_loss_once_and_with_its_cause() {
     for (job, cause) in [(forced, "forced"), (cut_off, "last renewal error: ")] {
         let log = job.log();
         assert!(log.matches(" lost").count() == 1 && log.contains(cause), "{log}");
+        let mut warnings = log.lines().filter(|line| line.contains("renewals of b fail"));
+        assert!(warnings.all(|line| line.contains("(token ")), "{log}");
     }
 }
 
@@ -381,6 +383,7 @@ async fn a_revoked_program_stops_gracefully_before_its_successor_starts() {
     assert_eq!(text(&revoke(&token)).trim(), "revoked; the lease has ended");
     assert_eq!(second.line("state", 1), "saved");
     first.line("leasehold: the lease on r was revoked by an operator", 1);
+    assert!(first.log().contains("the command was stopped (token "), "{}", first.log());
     assert_eq!(revoke(&token).status.code(), Some(76), "the lease has ended");
     let history = text(&run(&cluster, "history r"));
     let explanation = "revoked\n  Its holder released it. An operator revoked it: moving";

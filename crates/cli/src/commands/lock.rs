@@ -261,7 +261,10 @@ pub(super) async fn conclude(
 fn describe_loss(lease: &LeaseGuard) -> String {
     let (name, token) = (lease.resource(), lease.token());
     if lease.is_revoked() {
-        return format!("the lease on {name} was revoked by an operator; the command was stopped");
+        return format!(
+            "the lease on {name} was revoked by an operator; the command was stopped (token \
+             {token})"
+        );
     }
     // The watchdog stops the command shortly before the client considers the lease lost.
     let loss = lease.stop_reason().unwrap_or_else(|| expected_loss(lease));
@@ -285,7 +288,9 @@ async fn release_lease(
     };
     if let Err(why) = await_release(release, common.timeout).await {
         say(&format!(
-            "leasehold: the lease on {name} could not be released, and will expire: {why}"
+            "leasehold: the lease on {name} could not be released, and will expire (token {}: \
+             {why})",
+            lease.token()
         ));
     }
     match was_ended {

@@ -13,6 +13,7 @@ use std::os::unix::process::CommandExt;
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
+use leasehold_client::internal::expected_loss;
 use leasehold_client::{LeaseGuard, LeaseState, Moment};
 use leasehold_clock::{Clock, MachineClock, Reading};
 use rustix::process::{Pid, Signal, kill_current_process_group, kill_process};
@@ -241,7 +242,7 @@ impl Supervisor {
                 }
                 // This cannot fail, because the sender lives as long as the lease.
                 _ = changes.changed() => {
-                    report_lease_state(lease.resource(), *changes.borrow_and_update())
+                    report_lease_state(lease, *changes.borrow_and_update())
                 }
                 () = tokio::time::sleep(poll_interval.min(left)) => {}
             }
@@ -365,13 +366,15 @@ fn report_survivors(lease: &LeaseGuard, survivors: &str) {
 }
 
 /// Prints a change of the lease's state. A loss is reported later, when the command has ended.
-fn report_lease_state(resource: &str, state: LeaseState) {
+fn report_lease_state(lease: &LeaseGuard, state: LeaseState) {
+    let (resource, token) = (lease.resource(), lease.token());
     match state {
         LeaseState::Uncertain { remaining } => {
             let left = format_duration(remaining);
+            let cause = expected_loss(lease).cause.unwrap_or_else(|| "no response".into());
             say(&format!(
-                "leasehold: renewals of {resource} get no response; the lease is valid for another \
-                 {left}"
+                "leasehold: renewals of {resource} fail; the lease is valid for another {left} \
+                 (token {token}: {cause})"
             ));
         }
         LeaseState::Held { .. } => say(&format!("leasehold: renewals of {resource} succeed again")),
