@@ -38,8 +38,8 @@ pub struct Stats {
     pub waiting: u64,
     /// The number of leases that acquires have returned so far.
     pub grants: u64,
-    /// The number of those leases that were lost, or whose [`run`](crate::AcquireBuilder::run) ended
-    /// with a stop notice. Releasing, abandoning and closing are no losses.
+    /// The number of those leases that were lost, or whose [`run`](crate::AcquireBuilder::run)
+    /// ended with a stop notice. Releasing, abandoning and closing are no losses.
     pub losses: u64,
     /// The number of renewals that got an error or no response in time, per lease and attempt. A
     /// failed connection attempt counts for each lease whose renewal is due.
