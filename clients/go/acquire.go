@@ -122,7 +122,8 @@ func checkText(field, text string) error {
 //
 // Do returns the error of [Client.Acquire] or of work. If the lease got a stop notice or was lost before work returned,
 // the work may be incomplete. Then the error matches [ErrLost], even if work returned nil, so a leader loop needs only
-// this check. It also matches [ErrNotice] if the notice came before the loss.
+// this check. It also matches [ErrNotice] if the notice came before the loss. Work that has stopped at a notice counts
+// as a loss in the log and in [Stats].
 func (c *Client) Do(
 	ctx context.Context, resource string, options Options, work func(ctx context.Context, lease *Lease) error,
 ) (err error) {
@@ -132,7 +133,7 @@ func (c *Client) Do(
 	}
 	hasSucceeded := false
 	defer func() {
-		switch loss := lease.endWork(hasSucceeded); {
+		switch loss := lease.noticeAsLoss(lease.endWork(hasSucceeded)); {
 		case loss == nil:
 		case err == nil || errors.Is(loss, err):
 			err = loss
@@ -145,11 +146,10 @@ func (c *Client) Do(
 	return err
 }
 
-// endWork ends the lease of Do or RunShards. It returns an error only if the lease got a stop notice or was lost.
+// endWork ends the lease of Do or RunShards. It returns an error only if the lease was lost.
 func (l *Lease) endWork(hasSucceeded bool) error {
 	l.mu.Lock()
-	left := l.remainingClaim(clock.Now())
-	notice, ctx := l.notice, context.Background()
+	left, ctx := l.remainingClaim(clock.Now()), context.Background()
 	l.mu.Unlock()
 	if left > 0 {
 		// The cluster may be unreachable, and its response is of no use once the lease has expired.
@@ -165,12 +165,27 @@ func (l *Lease) endWork(hasSucceeded bool) error {
 	if loss != nil && !errors.Is(loss, ErrLost) {
 		l.client.config.Logger.Warn("leasehold: the work has finished, but the lease release is not confirmed",
 			"resource", l.resource, "error", loss)
-		loss = nil
-	}
-	if notice != nil && notice.Is(ErrNotice) {
-		return fmt.Errorf("%w; previous error: %w", cmp.Or(loss, l.Check()), notice)
+		return nil
 	}
 	return loss
+}
+
+// noticeAsLoss records and returns a loss if the lease of Do has ended after a stop notice. Otherwise it returns loss,
+// which is the result of endWork.
+func (l *Lease) noticeAsLoss(loss error) error {
+	defer l.awaitLog()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if !l.notice.Is(ErrNotice) {
+		return loss
+	}
+	stopped := l.lostBecause(l.notice.why)
+	stopped.wrapped = errors.Join(l.notice, loss)
+	if later := detailsOf(loss).explanation(); later != "" && later != stopped.why {
+		stopped.Message += "; later: " + later
+	}
+	l.recordLoss(stopped)
+	return stopped
 }
 
 // Acquire requests a lease on a resource, whose name is 1 to 256 bytes of UTF-8, such as "jobs/report". The client

@@ -48,10 +48,14 @@ type Error struct {
 	isUnsettled bool   // whether a server's error leaves open that the attempt had an effect
 	isTimeout   bool   // whether the attempt has reached its deadline
 	why         string // for NOTICE and LEASE_LOST: the message without the name of the lease
+	wrapped     error
 }
 
 // Error returns the message.
 func (e *Error) Error() string { return "leasehold: " + e.Message }
+
+// Unwrap returns the stop notice and the later loss behind an error of [Client.Do], and nil for other errors.
+func (e *Error) Unwrap() error { return e.wrapped }
 
 // Is reports whether the error is of a kind such as [ErrHeld].
 func (e *Error) Is(kind error) bool {

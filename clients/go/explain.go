@@ -141,7 +141,7 @@ func (l *Lease) log(level slog.Level, message string, cause *Error) {
 	writing, done := context.WithTimeout(context.Background(), logWaitMax)
 	previous := l.logged
 	l.logged = writing.Done()
-	if !l.isFinished { // Otherwise Close may have returned. The only such caller, end, waits for the line itself.
+	if !l.isFinished { // Otherwise Close may have returned. Such callers wait for the line themselves.
 		l.client.claims.Add(1)
 		context.AfterFunc(writing, l.client.claims.Done)
 	}

@@ -48,6 +48,7 @@ var importantStates = []string{
 	"a lease with a refused token runs out",
 	"SetNote finds a loss",
 	"a release after a stop notice",
+	"Do reports a stop notice as a loss",
 	"a release with HoldAtLeast",
 	"a release finds a loss",
 	"a retried release finds a loss",
@@ -385,6 +386,12 @@ func (m *model) expectDo(h *holder, result error) *endCall {
 	c := h.claim
 	m.reach(c.isValid() && result == errPanic, "the work panics under a valid lease")
 	return m.expectEnd(h, result == nil, c.validUntil-m.now(), func(err error) bool {
+		if errors.Is(c.cause, leasehold.ErrNotice) {
+			m.reach(!c.countsAsLoss, "Do reports a stop notice as a loss")
+			c.countsAsLoss = true
+			lead := "leasehold: the lease on " + h.lease.String() + " is over: " + h.noticeReason
+			m.require(h, result == errPanic || strings.HasPrefix(fmt.Sprint(err), lead), "Do's error leads with the notice")
+		}
 		if result == errPanic || !c.hasNotice && !c.isRefused && !isLoss(c.releaseErr) {
 			return err == result
 		}

@@ -48,6 +48,11 @@ func (m *model) onLogLine(text string) {
 	h.logLines[line.Msg]++
 	m.require(h, h.lease != nil && line.Token == c.token && line.Level == level, "the line has the token and its level")
 	m.require(h, line.Msg == lossLine || h.logLines[lossLine] == 0, "the stop notice is logged before the loss")
+	if line.Msg == noticeLine {
+		h.noticeReason = line.Reason
+	} else if h.do != nil && line.Reason == h.noticeReason {
+		return // Do repeats the reason, which was checked at the notice.
+	}
 	if line.Msg == lossLine && !c.isRefused && !strings.Contains(line.Reason, "before the release") {
 		m.require(h, strings.HasSuffix(h.lease.Check().Error(), line.Reason), "the error has the cause that the log has")
 	}

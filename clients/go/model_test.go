@@ -119,16 +119,17 @@ type model struct {
 
 // A holder is one call of Acquire or Do, and the application that uses its lease.
 type holder struct {
-	resource   string
-	options    leasehold.Options
-	ctx        context.Context // the argument of Acquire or Do
-	cancel     context.CancelFunc
-	freeAt     time.Duration // until then, the holder waits behind another client
-	claim      *claim        // the latest
-	hasFailed  bool
-	lease      *leasehold.Lease
-	wasRefused string         // the reason of a final refusal of its Acquire
-	logLines   map[string]int // by message
+	resource     string
+	options      leasehold.Options
+	ctx          context.Context // the argument of Acquire or Do
+	cancel       context.CancelFunc
+	freeAt       time.Duration // until then, the holder waits behind another client
+	claim        *claim        // the latest
+	hasFailed    bool
+	lease        *leasehold.Lease
+	wasRefused   string         // the reason of a final refusal of its Acquire
+	logLines     map[string]int // by message
+	noticeReason string         // as in the log
 
 	// The channels are saved, because each method of a lease reads the clock, which would hide a missing timer.
 	done, lost, workDone <-chan struct{}
