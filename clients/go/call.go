@@ -70,12 +70,14 @@ func run[T any](ctx context.Context, c *cluster, call *call) (*attempt[T], error
 			if a.failure != nil && !a.failure.mayBeApplied() {
 				call.unsettled--
 			}
-			if a.failure == nil || !a.failure.isFault() {
+			if a.failure == nil || r.isFinal(a) {
 				return r.onResponse(a)
 			}
 			// If a poll ends before its deadline, grants may skip the claim until the next poll arrives.
-			isBrokenPoll := call.interval > 0 && a.failure.mayBeApplied() && !a.failure.isTimeout
-			r.mayBeSkipped = r.mayBeSkipped || isBrokenPoll
+			isBrokenPoll := call.interval > 0 && !a.failure.isTimeout &&
+				(a.failure.mayBeApplied() || a.failure.isUnauthenticated())
+			// An unhealthy node breaks every poll, so a second poll after each would pile up at the other nodes.
+			r.mayBeSkipped = r.mayBeSkipped || isBrokenPoll && a.link.node.isHealthy()
 			if a != r.latest && !isBrokenPoll || ctx.Err() != nil {
 				continue // The timeout of an earlier attempt has already caused a retry.
 			}
@@ -108,6 +110,37 @@ type retrier[T any] struct {
 	// A poll gets no response while it waits, so the client cannot tell whether it has arrived. It therefore soon
 	// sends another to the next node.
 	mayBeSkipped bool
+	// unaccepted has the nodes that have refused the token in bearer, or have failed, since a node last accepted it.
+	unaccepted []*node
+	bearer     string
+}
+
+// isFinal records a failed attempt, and reports whether its error ends the call. The nodes reload their access files at
+// different times, so NOT_AUTHENTICATED is final only if no node accepts the token.
+func (r *retrier[T]) isFinal(a *attempt[T]) bool {
+	n, failure := a.link.node, a.failure
+	if !failure.isFault() && !failure.isUnauthenticated() {
+		return true
+	}
+	if failure.isTimeout {
+		r.recordSilence(n)
+		return false
+	}
+	hasWaited := r.interval > 0 && time.Since(a.began) >= secondPollAfter && n.isHealthy()
+	if bearer := *r.cluster.credentials.bearer.Load(); bearer != r.bearer || hasWaited {
+		r.bearer, r.unaccepted = bearer, nil
+	}
+	if r.unaccepted = append(remove(r.unaccepted, n), n); failure.Reason == "NO_LEADER" {
+		r.unaccepted = nil // A node checks the token before it looks for the leader.
+	}
+	return failure.isUnauthenticated() && r.cluster.hasOnly(r.unaccepted)
+}
+
+// recordSilence records that an attempt has no response yet. A healthy node would have refused a bad token at once.
+func (r *retrier[T]) recordSilence(n *node) {
+	if r.unaccepted = append(remove(r.unaccepted, n), n); n.isHealthy() {
+		r.unaccepted = nil
+	}
 }
 
 func (r *retrier[T]) send(ctx context.Context) time.Duration {
@@ -157,6 +190,10 @@ func (r *retrier[T]) onResponse(a *attempt[T]) (*attempt[T], error) {
 func (r *retrier[T]) onFault(ctx context.Context, n *node, fault *Error) (time.Duration, error) {
 	r.timeout = 0
 	r.cluster.surveySoon()
+	if fault.isUnauthenticated() {
+		r.faults.add(n, newError("UNREACHABLE", "%s", n.quote(fault)))
+		return 0, nil
+	}
 	r.faults.add(n, fault)
 	if fault.isConflict() {
 		if err := r.cluster.ready(ctx, r.deadline, false); err != nil {
@@ -175,6 +212,7 @@ func (r *retrier[T]) onTimer(ctx context.Context) (time.Duration, error) {
 	case r.timeout == 0:
 	case r.interval > 0 && !isOver:
 		r.faults, r.mayBeSkipped = faults{}, false // No response is expected while the claim is queued.
+		r.recordSilence(link.node)
 	case quiet < r.timeout && waited < min(hedgeMax, r.cluster.timeout/3) && !isOver:
 		// The node answers other calls, so it is only busy. Another attempt would add to its load.
 		return r.timeout - quiet, nil
@@ -182,6 +220,7 @@ func (r *retrier[T]) onTimer(ctx context.Context) (time.Duration, error) {
 		r.cluster.timedOut(r.timeout)
 		link.timedOut(r.timeout)
 		r.faults.add(link.node, link.node.silence(waited))
+		r.recordSilence(link.node)
 	}
 	if isOver {
 		return 0, r.faults.summary(r.call)

@@ -123,6 +123,13 @@ func (c *cluster) pick(previous *node) (*node, string) {
 	return c.ring[(slices.Index(c.ring, previous)+1)%len(c.ring)], c.id
 }
 
+// hasOnly reports whether all nodes that the client may call are among these.
+func (c *cluster) hasOnly(nodes []*node) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return !slices.ContainsFunc(c.ring, func(n *node) bool { return !slices.Contains(nodes, n) })
+}
+
 // prefer makes n the first node to try, because another node was slow or failed. It also schedules an early survey to
 // find the leader.
 func (c *cluster) prefer(n *node) {

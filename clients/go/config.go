@@ -46,7 +46,8 @@ type Config struct {
 
 	// BearerFile is the path of a file with a bearer token, which needs TLS. The client reloads the file within two
 	// seconds of a change, and immediately if a server refuses the token. It then retries with the new token, so a
-	// rotation causes no error. Default: LEASEHOLD_BEARER_FILE.
+	// rotation causes no error. NOT_AUTHENTICATED ends a call only after every node has refused the token or has failed.
+	// Default: LEASEHOLD_BEARER_FILE.
 	BearerFile string
 
 	// Logger gets one line for each stop notice and each lost lease, with the cause. It also gets the warnings about

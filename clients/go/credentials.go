@@ -178,7 +178,7 @@ func (c *credentials) reload(ctx context.Context, logger *slog.Logger) {
 // afterRotation returns the link for an immediate retry, if the server has refused a credential that the client has
 // since replaced. Otherwise it returns nil. bearer is the token that the refused request had.
 func (l *link) afterRotation(refusal *Error, bearer string) *link {
-	if refusal == nil || refusal.Reason != "NOT_AUTHENTICATED" && refusal.Reason != "NOT_ALLOWED" {
+	if refusal == nil || !refusal.isUnauthenticated() && refusal.Reason != "NOT_ALLOWED" {
 		return nil
 	}
 	n, credentials := l.node, l.node.cluster.credentials
@@ -189,7 +189,7 @@ func (l *link) afterRotation(refusal *Error, bearer string) *link {
 		n.mu.Unlock()
 		return n.link(l.lane)
 	}
-	if refusal.Reason == "NOT_AUTHENTICATED" {
+	if refusal.isUnauthenticated() {
 		_ = credentials.readBearer() // reload logs the error.
 		if *credentials.bearer.Load() != bearer {
 			return l

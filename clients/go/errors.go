@@ -92,6 +92,8 @@ func (e *Error) isFault() bool {
 	return e.Is(ErrUnavailable) || e.isConflict() || e.Reason == "BAD_CERTIFICATE"
 }
 
+func (e *Error) isUnauthenticated() bool { return e.Reason == "NOT_AUTHENTICATED" }
+
 // isConflict reports whether a server of another cluster or database has answered.
 func (e *Error) isConflict() bool {
 	return e.Reason == leaseService.conflict || e.Reason == storeService.conflict

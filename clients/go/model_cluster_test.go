@@ -36,9 +36,10 @@ const (
 	holdsResponses network = "holds responses"
 	resets         network = "resets connections before the response"
 	leaderless     network = "has no leader"
-	// These two affect only Acquire and Renew.
+	// These affect only Acquire and Renew.
 	refuses     network = "refuses requests, and says that they were not applied"
 	refusesLate network = "refuses requests that were applied"
+	lacksToken  network = "has a node that refuses the bearer token"
 )
 
 // A claim is the state of one request id.
@@ -159,6 +160,15 @@ func (m *model) send(r *message) {
 			m.claims[id] = m.newClaim(m.holderOf(r))
 		}
 		r.claims = append(r.claims, m.claims[id])
+	}
+	if isAsking := slices.ContainsFunc(r.claims, func(c *claim) bool { return c.mustAsk }); r.network == lacksToken {
+		if r.network = healthy; r.node == threeNodes[0] && !isAsking && (r.method == "Acquire" || r.method == "Renew") {
+			r.network, r.variant = refuses, 0
+		}
+	} else if r.network == refuses && isAsking {
+		r.variant = 1 // The oracle could not tell whether NOT_AUTHENTICATED ends this call.
+	} else if r.network == refuses {
+		r.variant = int(m.now().Milliseconds() % 3) // An immediate retry gets the same refusal.
 	}
 	if c := r.claims[0]; c.interrupted != nil { // For the client, this is still the same attempt.
 		r.sentAt, r.suspended, c.interrupted = c.interrupted.sentAt, c.interrupted.suspended, nil
@@ -325,7 +335,7 @@ func jsonResponse(status int, body object) *http.Response {
 
 func (m *model) changeNetwork() {
 	m.setNetwork(pick(m, healthy, healthy, slow, slow, holdsRequests, holdsResponses, holdsResponses, resets, leaderless,
-		pick(m, refuses, refusesLate)))
+		pick(m, refuses, refusesLate, lacksToken)))
 }
 
 func (m *model) setNetwork(network network) {

@@ -59,6 +59,7 @@ var importantStates = []string{
 	"an old bearer token is refused for Acquire", "an old bearer token is refused for Renew",
 	"an old bearer token is refused for Cancel", "an old bearer token is refused for Write",
 	"Acquire fails with NOVA", "Acquire fails with NOT_AUTHENTICATED",
+	"Acquire succeeds after one node has refused the token",
 	"an unknown refusal leaves a live claim",
 	"a lease survives a renewal that got NOVA", "a lease survives a renewal that got NOT_AUTHENTICATED",
 	"lost: a new reason",
@@ -86,7 +87,9 @@ type oracle struct {
 	wasRenewedAfterNotice bool
 
 	acquires          int
-	interrupted       *message // a poll that a rotation has ended, until it is retried
+	unaccepted        map[string]bool // the nodes that have refused the bearer token or have failed
+	tokenRefusal      *message        // the latest NOT_AUTHENTICATED before the application got the lease
+	interrupted       *message        // a poll that a rotation has ended, until it is retried
 	isRevoked         bool
 	isRevocationCause bool // whether the revocation has caused the stop notice
 	followsRevocation bool // whether the holder's previous claim was revoked
@@ -138,7 +141,8 @@ func (m *model) newClaim(h *holder) *claim {
 	m.require(h, old == nil || old.record.endReason != "" || old.record.wasForced || old.isRevoked && !old.firstCancel.IsZero(),
 		"a retry has the same request id (rule 3)")
 	h.claim = &claim{holder: h, oracle: oracle{
-		ttl: max(h.options.TTL, ttlMin), holdUntil: leasehold.Forever, followsRevocation: old != nil && old.isRevoked,
+		unaccepted: map[string]bool{},
+		ttl:        max(h.options.TTL, ttlMin), holdUntil: leasehold.Forever, followsRevocation: old != nil && old.isRevoked,
 	}}
 	return h.claim
 }
@@ -191,6 +195,9 @@ func (m *model) onAcquired(h *holder, began time.Time, lease *leasehold.Lease, e
 		m.require(h, reasonOf(err) == h.wasRefused && !errors.Is(err, leasehold.ErrUnavailable), "Acquire reports a refusal")
 		m.reach(true, "Acquire fails with "+h.wasRefused)
 		return
+	} else if reasonOf(err) == "NOT_AUTHENTICATED" {
+		m.require(h, c.tokenRefusal != nil && len(c.unaccepted) == 2, "one node's refusal of the token is not final (rule 13)")
+		return
 	} else if h.hasFailed {
 		m.require(h, h.ctx.Err() != nil && errors.Is(err, context.Canceled) ||
 			m.isClosed && errors.Is(err, leasehold.ErrClosed) ||
@@ -206,6 +213,7 @@ func (m *model) onAcquired(h *holder, began time.Time, lease *leasehold.Lease, e
 	m.require(h, lease.Token() == c.token && m.now() < c.noticeAt(), "a new lease has its token, and no stop notice")
 	m.require(h, c.wasRenewed || c.validUntil-m.now() >= c.ttl/2, "an aged grant is renewed first (rule 6)")
 	m.require(h, !c.isRevoked, "Acquire does not return a revoked lease")
+	m.reach(c.tokenRefusal != nil, "Acquire succeeds after one node has refused the token")
 	m.reach(c.wasRenewed, "an aged grant is renewed before Acquire returns")
 	m.reach(c.followsRevocation, "Acquire succeeds after a revoked grant")
 }
@@ -245,6 +253,7 @@ func (m *model) onRequest(c *claim, r *message) {
 }
 
 func (m *model) onFault(c *claim, r *message) {
+	c.unaccepted[r.node] = true
 	if r == c.renewal {
 		c.hasFault, c.hasRenewalFailed, c.renewBy = true, true, m.now()+c.ttl/6
 		if c.isValid() {
@@ -263,6 +272,11 @@ func (m *model) onRefusal(c *claim, r *message) {
 	case c.isInUse:
 		c.lastRefusal = r.refusal()
 		m.onFault(c, r)
+	case r.refusal() == "NOT_AUTHENTICATED":
+		if last := c.tokenRefusal; last != nil && last.method == r.method && last.node != r.node && last.sentAt == r.sentAt {
+			c.holder.wasRefused = r.refusal()
+		}
+		c.tokenRefusal, c.unaccepted[r.node] = r, true
 	case !slices.Contains(c.questions, r):
 		c.holder.wasRefused = r.refusal()
 		m.reach(r.method == "Acquire" && r.network == refusesLate, "an unknown refusal leaves a live claim")

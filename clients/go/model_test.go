@@ -65,6 +65,7 @@ var events = []struct {
 	{4, (*model).useStore},
 	{5, (*model).retryStoreCall},
 	{3, (*model).refuseRenewal},
+	{1, func(m *model, _ *holder) { m.setNetwork(lacksToken); m.acquire() }},
 	{4, func(m *model, _ *holder) { m.rotateBearer() }},
 	{2, func(m *model, _ *holder) { m.acquire(); m.settle(); m.rotateBearer() }},
 	{2, func(m *model, h *holder) { m.useStore(h); m.settle(); m.end(h) }},

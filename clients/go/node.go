@@ -47,7 +47,9 @@ type node struct {
 	name    string // host:port, as it was configured or learned
 	address string // ip:port
 
-	status status // guarded by cluster.mu
+	// Guarded by cluster.mu.
+	status  status
+	askedAt time.Time // the start of the first Status call since the last one ended; zero without one
 
 	mu    sync.Mutex
 	links [2]*link // by lane

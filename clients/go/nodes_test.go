@@ -244,3 +244,107 @@ func TestABlockedLoggerDelaysNoStopNoticeAndNoRenewal(t *testing.T) {
 		}
 	})
 }
+
+// keepPoll acts as a node that has queued the claim, until the poll's deadline.
+func keepPoll(r *http.Request) (*http.Response, error) {
+	timeout, _ := strconv.Atoi(r.Header.Get("Connect-Timeout-Ms"))
+	select {
+	case <-time.After(time.Duration(timeout) * time.Millisecond):
+		return jsonResponse(http.StatusGatewayTimeout, object{"code": "deadline_exceeded"}), nil
+	case <-r.Context().Done():
+		return nil, r.Context().Err()
+	}
+}
+
+func TestAWaiterStaysAtTheOnlyWorkingNodeWithFewPolls(t *testing.T) {
+	for _, others := range []string{"close at once", "close late", "refuse the token"} {
+		inFakeTime(t, func(t *testing.T) {
+			var open, failed atomic.Int64
+			var isBroken atomic.Bool
+			client := connectTo(t, leasehold.Config{}, func(node int, method string, r *http.Request) (*http.Response, error) {
+				switch {
+				case node != 2 && isBroken.Load():
+					if failed.Add(1); others == "refuse the token" {
+						return notAuthenticated(), nil
+					} else if others == "close late" {
+						select {
+						case <-time.After(2 * time.Second):
+						case <-r.Context().Done():
+						}
+					}
+					return nil, io.ErrUnexpectedEOF
+				case method != "Acquire":
+					return respond(node == 0)
+				case node == 2:
+					open.Add(1)
+					defer open.Add(-1)
+				}
+				return keepPoll(r)
+			})
+			go client.Acquire(t.Context(), "a", leasehold.Options{Wait: leasehold.Forever})
+			time.Sleep(30 * time.Second)
+			isBroken.Store(true)
+			time.Sleep(30 * time.Second)
+			for range 120 {
+				time.Sleep(time.Second)
+				synctest.Wait()
+				if count := open.Load(); count < 1 || count > 4 || failed.Load() == 0 {
+					t.Fatalf("the other nodes %s, and the working node has %d polls", others, count)
+				}
+			}
+			isBroken.Store(false)
+		})
+	}
+}
+
+func TestARefusedTokenEndsACallOnlyIfNoNodeAcceptsIt(t *testing.T) {
+	for lastNode, want := range map[string]string{
+		"accepts": "", "refuses": "NOT_AUTHENTICATED", "is down": "NOT_AUTHENTICATED", "hangs": "NOT_AUTHENTICATED",
+	} {
+		for _, call := range []string{"Acquire", "Observe", "Put"} {
+			if call == "Put" && want != "" && lastNode != "refuses" {
+				continue // The outcome of that write is unknown.
+			}
+			inFakeTime(t, func(t *testing.T) {
+				var isRotated atomic.Bool
+				nodes := script(func(node int, _ string, r *http.Request) (*http.Response, error) {
+					switch {
+					case !isRotated.Load():
+					case node != 2 || lastNode == "refuses":
+						return notAuthenticated(), nil
+					case lastNode == "hangs":
+						<-r.Context().Done()
+						fallthrough
+					case lastNode == "is down":
+						return nil, io.ErrUnexpectedEOF
+					}
+					return respond(node == 0)
+				})
+				client := connectTo(t, leasehold.Config{}, nodes)
+				store, err := leasehold.NewStore(leasehold.Config{Stores: threeNodes}.WithTransport(nodes))
+				must(t, err)
+				defer store.Close()
+				data, err := store.FencedBy(leasehold.Grant{FencedAs: "a", Token: 1})
+				must(t, errors.Join(err, errorOf(client.Get(t.Context(), "a")), errorOf(data.Get(t.Context(), "a"))))
+				time.Sleep(time.Second)
+				isRotated.Store(true)
+				defer isRotated.Store(false)
+				ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+				defer cancel()
+				switch call {
+				case "Acquire":
+					_, err = client.Acquire(ctx, "a", leasehold.Options{Wait: leasehold.Forever})
+				case "Observe":
+					for _, err = range client.Observe(ctx, "a") {
+						break
+					}
+				case "Put":
+					_, err = data.Put(ctx, "key", nil)
+				}
+				if reasonOf(err) != want || want == "" && err != nil {
+					t.Errorf("the last node %s, and %s returns %v", lastNode, call, err)
+				}
+			})
+		}
+	}
+}

@@ -61,6 +61,9 @@ func (c *cluster) lookUp(name *name) {
 // ask records the status of a node. It prefers the leader, because other nodes must forward each request to it.
 func (c *cluster) ask(name *name, n *node) {
 	began, link := time.Now(), n.link(callLane)
+	c.mu.Lock()
+	n.askedAt = cmp.Or(n.askedAt, began)
+	c.mu.Unlock()
 	silence := time.AfterFunc(surveyGapMin/2, func() { link.timedOut(surveyGapMin / 2) })
 	answer, failure := c.status(link)
 	silence.Stop()
@@ -83,6 +86,7 @@ func (c *cluster) ask(name *name, n *node) {
 	defer c.mu.Unlock()
 	defer c.update()
 	c.unanswered--
+	n.askedAt = time.Time{}
 	if failure != nil {
 		if took <= time.Since(n.status.at) { // A later survey may have got a response.
 			n.status = status{isSilent: took >= time.Second, failure: failure}
@@ -100,6 +104,13 @@ func (c *cluster) ask(name *name, n *node) {
 		}
 		c.learn(answer, isLeader)
 	}
+}
+
+// isHealthy reports whether the latest Status call to the node has succeeded, and no later one is overdue.
+func (n *node) isHealthy() bool {
+	n.cluster.mu.Lock()
+	defer n.cluster.mu.Unlock()
+	return n.status.failure == nil && (n.askedAt.IsZero() || time.Since(n.askedAt) < surveyGapMin)
 }
 
 // status makes one Status call. For a store, ClusterID is the id of its database.
