@@ -75,9 +75,10 @@ type Lease struct {
 	overdueAt      clock.Moment // when the state becomes Uncertain
 	renewUntil     clock.Moment // the end of Options.MaxHold; zero after a revocation or a loss
 	isRevoked      bool
-	isFinished     bool // whether the client has begun to cancel the claim
-	isInUse        bool // whether the application has received the lease
-	wasAskedToStop bool // whether the stop notice came from askToStop, and not from a problem of this lease
+	isFinished     bool      // whether the client has begun to cancel the claim
+	isInUse        bool      // whether the application has received the lease
+	wasAskedToStop bool      // whether the stop notice came from askToStop, and not from a problem of this lease
+	set            *LeaseSet // nil unless the lease is from AcquireAll
 	proof          []byte
 	schedule       schedule
 	cancels        []context.CancelCauseFunc // called on the stop notice
@@ -334,6 +335,7 @@ func (l *Lease) giveNotice(why string, level slog.Level) {
 	if l.notice != nil {
 		return
 	}
+	l.interruptSet()
 	l.endContexts(l.noticeBecause(why))
 	if l.isInUse {
 		l.log(level, "leasehold: stop notice", l.notice)
@@ -355,6 +357,7 @@ func (l *Lease) invalidate(cause *Error, how ending) {
 		return
 	}
 	if how == byLoss {
+		l.interruptSet()
 		l.recordLoss(cause)
 	}
 	l.loss, l.renewUntil = cause, clock.Moment{}
@@ -365,6 +368,7 @@ func (l *Lease) invalidate(cause *Error, how ending) {
 // finish invalidates the lease, and only then tells the cluster. The caller holds l.mu.
 func (l *Lease) finish(why string, how ending) *cancellation {
 	isComplete := how == byRelease && l.loss == nil && (l.notice == nil || l.wasAskedToStop)
+	isComplete = isComplete && (l.set == nil || !l.set.isInterrupted.Load())
 	l.invalidate(l.lostBecause(why), how)
 	l.isFinished = true
 	skipsLockDelay := !l.isInUse || how == byRelease && l.options.HoldAtLeast == 0

@@ -348,3 +348,47 @@ func TestARefusedTokenEndsACallOnlyIfNoNodeAcceptsIt(t *testing.T) {
 		}
 	}
 }
+
+func TestAStopNoticeOrLossOfOneLeaseAbandonsItsWholeSet(t *testing.T) {
+	for event, want := range map[string]int64{"nothing": 0, "its release": 0, "a revocation": 2, "a forced release": 2} {
+		inFakeTime(t, func(t *testing.T) {
+			var abandoned atomic.Int64
+			var firstID atomic.Value
+			config := leasehold.Config{Logger: slog.New(slog.DiscardHandler)}
+			client := connectTo(t, config, func(_ int, method string, r *http.Request) (*http.Response, error) {
+				var request struct {
+					RequestID   string
+					RequestIDs  []string
+					IsAbandoned bool
+				}
+				if json.NewDecoder(r.Body).Decode(&request); request.IsAbandoned {
+					abandoned.Add(1)
+				}
+				if method == "Acquire" {
+					firstID.CompareAndSwap(nil, request.RequestID)
+				}
+				if method != "Renew" {
+					return respond(false)
+				}
+				var results []object
+				for _, id := range request.RequestIDs {
+					isFirst := id == firstID.Load()
+					lease := object{"token": "1", "validFor": "30s", "isRevoked": isFirst && event == "a revocation"}
+					if results = append(results, object{"claim": object{"lease": lease}}); isFirst && event == "a forced release" {
+						results[len(results)-1] = object{"refused": object{"reason": "ENDED", "metadata": notApplied}}
+					}
+				}
+				return jsonResponse(http.StatusOK, object{"results": results}), nil
+			})
+			set, err := client.AcquireAll(t.Context(), []string{"a", "b"}, leasehold.Options{})
+			if must(t, err); event == "its release" {
+				must(t, set.Get("a").Release(t.Context()))
+			}
+			time.Sleep(15 * time.Second)
+			must(t, set.Get("b").Context().Err())
+			if err := set.Release(t.Context()); abandoned.Load() != want {
+				t.Errorf("after %s, %d leases are abandoned (%v)", event, abandoned.Load(), err)
+			}
+		})
+	}
+}

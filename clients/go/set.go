@@ -6,6 +6,7 @@ import (
 	"errors"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -13,6 +14,8 @@ import (
 type LeaseSet struct {
 	leases []*Lease
 	ctx    context.Context
+	// isInterrupted says that a lease has got a stop notice or was lost, so the work under all may be incomplete.
+	isInterrupted atomic.Bool
 }
 
 // AcquireAll is like [Client.Acquire] for several resources: it returns all leases or none. [Options.Wait] applies to
@@ -28,7 +31,22 @@ func (c *Client) AcquireAll(ctx context.Context, resources []string, options Opt
 	if err != nil {
 		return nil, err
 	}
-	return &LeaseSet{leases, withLeases(context.Background(), leases...)}, nil
+	set := &LeaseSet{leases: leases, ctx: withLeases(context.Background(), leases...)}
+	for _, l := range leases {
+		l.mu.Lock()
+		if l.set = set; l.notice != nil {
+			l.interruptSet()
+		}
+		l.mu.Unlock()
+	}
+	return set, nil
+}
+
+// interruptSet records a stop notice or a loss in the lease's set, if it has one. The caller holds l.mu.
+func (l *Lease) interruptSet() {
+	if l.set != nil {
+		l.set.isInterrupted.Store(true)
+	}
 }
 
 // acquireAll returns a lease for each resource. None of them has a stop notice.
@@ -138,8 +156,14 @@ func (s *LeaseSet) Check() error {
 // Context returns a context that ends as soon as the [Lease.Context] of one lease does, with the same cause.
 func (s *LeaseSet) Context() context.Context { return s.ctx }
 
-// Release calls [Lease.Release] for all leases, and joins their errors.
-func (s *LeaseSet) Release(ctx context.Context) error { return endAll(ctx, s.leases, (*Lease).Release) }
+// Release calls [Lease.Release] for all leases, and joins their errors. If one lease has got a stop notice or was lost,
+// the cluster's history says "abandoned" for all.
+func (s *LeaseSet) Release(ctx context.Context) error {
+	for _, l := range s.leases {
+		l.readClock()
+	}
+	return endAll(ctx, s.leases, (*Lease).Release)
+}
 
 // Abandon calls [Lease.Abandon] for all leases, and joins their errors.
 func (s *LeaseSet) Abandon(ctx context.Context) error { return endAll(ctx, s.leases, (*Lease).Abandon) }
