@@ -94,10 +94,17 @@ func (s *service) addresses(endpoints []string, listed string, usesTLS bool) ([]
 	if usesTLS {
 		scheme, allowed = "https://", "host:port or https://host:port, because this client uses TLS"
 	}
+	// This check comes first, because a comma in a password splits its endpoint.
+	if strings.Contains(strings.Join(endpoints, ""), "@") {
+		return nil, badField("an endpoint", "a URL with a user name or password", allowed)
+	}
 	var addresses []string
 	for _, endpoint := range endpoints {
 		address := strings.TrimSuffix(strings.TrimPrefix(strings.TrimSpace(endpoint), scheme), "/")
 		if !isAddress(address) {
+			if start, _, hasQuery := strings.Cut(endpoint, "?"); hasQuery { // It may contain a secret.
+				endpoint = start + "?..."
+			}
 			return nil, badField("an endpoint", strconv.Quote(endpoint), allowed)
 		}
 		addresses = append(addresses, address)

@@ -55,20 +55,24 @@ func (f file) read() ([]byte, error) {
 	return nil, fmt.Errorf("%s: %w", f.setting, err)
 }
 
-var fileExtension = regexp.MustCompile(`\.[a-z]{1,5}$`)
-
-// looksLikePath reports whether the text ends in a file extension, or starts with a directory that exists.
+// looksLikePath reports whether the text names a file or directory that exists, ends in a usual extension, or is a path
+// of short lower-case words. The Rust library has the same rule.
 func looksLikePath(text string) bool {
-	if strings.ContainsAny(text, "\r\n") {
-		return false
+	if _, err := os.Stat(text); err == nil {
+		return true
 	}
-	for dir := filepath.Dir(text); dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
-		if _, err := os.Stat(dir); err == nil {
+	if dir := filepath.Dir(text); dir != filepath.Dir(dir) {
+		if info, err := os.Stat(dir); err == nil && info.IsDir() {
 			return true
 		}
 	}
-	return fileExtension.MatchString(text)
+	hasExtension := slices.Contains([]string{".pem", ".key", ".crt", ".toml", ".txt"}, filepath.Ext(text))
+	// A token in base64 can begin with a slash too.
+	hasOnlyWords := strings.IndexAny(text, "/.~") == 0 && !longWord.MatchString(text) && text == strings.ToLower(text)
+	return (hasExtension || hasOnlyWords) && !strings.Contains(text, "://") && !strings.ContainsAny(text, "=\n")
 }
+
+var longWord = regexp.MustCompile(`[^/._-]{16}`)
 
 func loadCredentials(config Config) (*credentials, error) {
 	fromEnv := func(variable string) file { return file{variable, config.getenv(variable)} }

@@ -198,7 +198,7 @@ func TestASecretInPlaceOfAFileNameIsNotPrinted(t *testing.T) {
 	for variable := range valid {
 		for _, secret := range []string{
 			"eyJhbGciOiJIUzI1NiJ9.eyJzdWIiOiJTRUNSRVQifQ.SECRETc2lnbmF0dXJl", "SECRET", "/SECRET+a/b==", strings.Repeat("SECRET", 100),
-			"-----BEGIN PRIVATE KEY-----\nSECRET\n-----END PRIVATE KEY-----\n",
+			"SECRET.abc", "postgres://ann:SECRET@host/ca.pem", "-----BEGIN PRIVATE KEY-----\nSECRET\n-----END PRIVATE KEY-----\n",
 		} {
 			for _, hasCA := range []bool{true, false} {
 				if err := errorWith(variable, secret, hasCA); err == nil || strings.Contains(err.Error(), "SECRET") {
@@ -206,6 +206,22 @@ func TestASecretInPlaceOfAFileNameIsNotPrinted(t *testing.T) {
 				}
 			}
 		}
-		fails(t, errorWith(variable, dir+"/not/mounted", true), "BAD_FIELD", variable, dir+"/not/mounted")
+		for _, path := range []string{"/not/mounted/token", dir + "/Missing", "certs/Ann.key"} {
+			fails(t, errorWith(variable, path, true), "BAD_FIELD", variable, path)
+		}
+	}
+}
+
+func TestASecretInAnEndpointIsNotPrinted(t *testing.T) {
+	for _, endpoints := range []string{
+		"https://app:SECRET@host:7100", "app:SECRET,SECRET@host:7100", "host:7100,http://host:7100/?token=SECRET",
+	} {
+		t.Setenv("LEASEHOLD_ENDPOINTS", endpoints)
+		t.Setenv("LEASEHOLD_STORE", endpoints)
+		for _, err := range []error{errorOf(leasehold.New(leasehold.Config{})), errorOf(leasehold.NewStore(leasehold.Config{}))} {
+			if fails(t, err, "BAD_FIELD", "host:port"); strings.Contains(fmt.Sprintf("%#v", err), "SECRET") {
+				t.Errorf("got %#v", err)
+			}
+		}
 	}
 }
