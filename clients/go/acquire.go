@@ -164,7 +164,7 @@ func (l *Lease) endWork(hasSucceeded bool) error {
 	loss := l.end(ctx, how)
 	if loss != nil && !errors.Is(loss, ErrLost) {
 		l.client.config.Logger.Warn("leasehold: the work has finished, but the lease release is not confirmed",
-			"resource", l.resource, "error", loss)
+			"resource", l.fencedAs, "token", l.token, "error", loss)
 		return nil
 	}
 	return loss
@@ -298,8 +298,10 @@ func (c *Client) claim(
 		acquire.interval = max(min(ttl, waitingTTLMax)/3, hedgeMin)
 	}
 	granted, err := run[acquireResponse](ctx, c.cluster, &acquire)
+	about := []any{"resource", request.Resource}
 	if err == nil {
 		lease := newLease(c, request, options, granted)
+		about = append(about, "token", lease.token)
 		if err = c.refresh(ctx, lease, deadline); err == nil {
 			err = c.keep(lease)
 		}
@@ -310,13 +312,13 @@ func (c *Client) claim(
 	failure := detailsOf(err)
 	if acquire.unsettled > 0 && failure.Reason != "ENDED" && failure.Reason != "WAIT_OVER" {
 		// The application never received the lease, so no work runs under it.
-		cancellation := c.cancel(cancelRequest{RequestID: request.RequestID, WorkStopped: true}, ttl)
+		cancellation := c.cancel(cancelRequest{RequestID: request.RequestID, WorkStopped: true}, ttl, about...)
 		if options.worker != "" {
 			// A shard worker waits even if ctx is cancelled, because its process may exit right after it leaves the
 			// group.
 			if err := cancellation.wait(context.Background()); err != nil {
-				c.config.Logger.Warn("leasehold: the release or cancellation of a claim is not confirmed",
-					"resource", request.Resource, "error", err)
+				c.config.Logger.With(about...).Warn("leasehold: the release or cancellation of a claim is not confirmed",
+					"error", err)
 			}
 		} else if failure == errRevoked || failure.Reason != "" && !failure.isFault() {
 			// Wait for the Cancel, so that no attempt is granted after the refusal. A failed Cancel is retried in the

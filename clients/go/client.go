@@ -115,8 +115,8 @@ type cancellation struct {
 }
 
 // cancel ends a waiting or held claim. After the request timeout it keeps retrying until the claim must have expired.
-// The caller must already be counted in c.claims, which Close waits for.
-func (c *Client) cancel(request cancelRequest, ttl time.Duration) *cancellation {
+// about has the claim's attributes for the log. The caller must already be counted in c.claims, which Close waits for.
+func (c *Client) cancel(request cancelRequest, ttl time.Duration, about ...any) *cancellation {
 	result := &cancellation{done: make(chan struct{})}
 	try := func(limit time.Duration) (hadEnded bool, err error) {
 		deadline := time.Now().Add(limit)
@@ -147,7 +147,8 @@ func (c *Client) cancel(request cancelRequest, ttl time.Duration) *cancellation 
 			_, err = try(ttl)
 		}
 		if err != nil && c.cluster.ctx.Err() == nil {
-			c.config.Logger.Warn("leasehold: could not release or cancel a claim; it remains until it expires", "error", err)
+			c.config.Logger.With(about...).Warn("leasehold: could not release or cancel a claim; it remains until it expires",
+				"error", err)
 		}
 	}()
 	return result

@@ -374,7 +374,7 @@ func (l *Lease) finish(why string, how ending) *cancellation {
 	skipsLockDelay := !l.isInUse || how == byRelease && l.options.HoldAtLeast == 0
 	defer l.client.forget(l)
 	request := cancelRequest{RequestID: l.requestID, WorkStopped: skipsLockDelay, IsAbandoned: l.isInUse && !isComplete}
-	return l.client.cancel(request, l.ttl)
+	return l.client.cancel(request, l.ttl, "resource", l.fencedAs, "token", l.token)
 }
 
 // extend applies a response, and reports whether it extends the lease. sent is the request's send time. The caller

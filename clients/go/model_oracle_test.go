@@ -63,7 +63,7 @@ var importantStates = []string{
 	"an unknown refusal leaves a live claim",
 	"a lease survives a renewal that got NOVA", "a lease survives a renewal that got NOT_AUTHENTICATED",
 	"lost: a new reason",
-	"the log names a pause", "the log names a node",
+	"the log names a pause", "the log names a node", "the log warns of an unconfirmed release",
 }
 
 // An oracle is what a correct client knows about a claim. Moments of type time.Duration are values of model.now.
@@ -144,6 +144,7 @@ func (m *model) newClaim(h *holder) *claim {
 		unaccepted: map[string]bool{},
 		ttl:        max(h.options.TTL, ttlMin), holdUntil: leasehold.Forever, followsRevocation: old != nil && old.isRevoked,
 	}}
+	h.claims++
 	return h.claim
 }
 

@@ -38,13 +38,22 @@ func (m *model) onLogLine(text string) {
 	must(m.t, json.Unmarshal([]byte(text), &line))
 	level, isAboutLease := map[string]string{noticeLine: "WARN", lossLine: "ERROR"}[line.Msg]
 	mentions := strings.Count(text, "stop notice") + strings.Count(text, "lease lost")
-	if m.require(nil, mentions == oneIf(isAboutLease), "no other line has the words for a notice or a loss"); !isAboutLease {
+	m.require(nil, mentions == oneIf(isAboutLease), "no other line has the words for a notice or a loss")
+	isAboutRelease := strings.Contains(line.Msg, "release")
+	if !isAboutLease && !isAboutRelease {
 		return
 	}
 	index, err := strconv.Atoi(line.Resource)
 	must(m.t, err)
 	h := m.holders[index]
 	c := h.claim
+	if isAboutRelease {
+		// A holder with an earlier claim can also get a warning about that one.
+		isOwn := h.lease != nil && h.claims == 1
+		m.require(h, !isOwn || line.Token == c.token, "a warning about a release has the token")
+		m.reach(isOwn, "the log warns of an unconfirmed release")
+		return
+	}
 	h.logLines[line.Msg]++
 	m.require(h, h.lease != nil && line.Token == c.token && line.Level == level, "the line has the token and its level")
 	m.require(h, line.Msg == lossLine || h.logLines[lossLine] == 0, "the stop notice is logged before the loss")

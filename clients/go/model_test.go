@@ -126,6 +126,7 @@ type holder struct {
 	cancel       context.CancelFunc
 	freeAt       time.Duration // until then, the holder waits behind another client
 	claim        *claim        // the latest
+	claims       int
 	hasFailed    bool
 	lease        *leasehold.Lease
 	wasRefused   string         // the reason of a final refusal of its Acquire
