@@ -87,11 +87,12 @@ type Lease struct {
 	release        *cancellation             // set if the application has ended the claim
 
 	// These fields explain a stop notice or a loss. They are also guarded by mu.
-	confirmedAt    clock.Reading // when the request that has set validUntil was sent
-	failures       faults        // of the renewals since then
-	failedAt       clock.Reading // when the latest failure was recorded
-	isLossRecorded bool
-	logged         <-chan struct{} // closed when the latest log line is written, or after logWaitMax
+	confirmedAt     clock.Reading // when the request that has set validUntil was sent
+	failures        faults        // of the renewals since then
+	failedAt        clock.Reading // when the latest failure was recorded
+	isLossRecorded  bool
+	causesAtRelease string          // Later, the idle renewer would look like a pause.
+	logged          <-chan struct{} // closed when the latest log line is written, or after logWaitMax
 }
 
 func newLease(c *Client, request acquireRequest, options Options, granted *attempt[acquireResponse]) *Lease {
@@ -227,6 +228,7 @@ func (l *Lease) end(ctx context.Context, how ending) error {
 	defer l.awaitLog()
 	l.mu.Lock()
 	if l.remainingClaim(clock.Now()) > 0 {
+		l.causesAtRelease = l.causes()
 		l.release = l.finish("this process has ended it", how)
 	}
 	release, loss := l.release, l.loss
@@ -242,7 +244,7 @@ func (l *Lease) end(ctx context.Context, how ending) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	loss = l.lostBecause("the cluster had ended it before the release" + l.causes())
+	loss = l.lostBecause("the cluster had ended it before the release" + l.causesAtRelease)
 	l.recordLoss(loss)
 	return loss
 }
