@@ -203,7 +203,7 @@ def timed_suites(seed):
             tools="go",
             needs=(RUST_DRIVER, GO_DRIVER, WHEEL),
         ),
-        Suite("conformance-mutations", "tests/conformance/mutations.py", None, {"planted_bugs_noticed": 54}, tools="go", needs=(GO_DRIVER,)),
+        Suite("conformance-mutations", "tests/conformance/mutations.py", None, {"planted_bugs_noticed": 55}, tools="go", needs=(GO_DRIVER,)),
         # As on a Mac, `sh` is bash. `grep` fails if the filters match no tests.
         Suite(
             "portable",

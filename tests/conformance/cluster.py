@@ -59,17 +59,27 @@ def replace_file(path, text):
     path.with_suffix(".new").replace(path)
 
 
+def write_access(file, tokens):
+    hashes = (hashlib.sha256(token.encode()).hexdigest() for token in tokens)
+    replace_file(file, RULES + "".join(f'[[bearer]]\nname = "ci"\nsha256 = "{it}"\n' for it in hashes))
+
+
 class Cluster:
     """Nodes that advertise the addresses of their relays. `nodes` and `relays` begin with the first leader."""
 
     def __init__(self, stack, directory, binary, size=1, is_secure=False, needs_certificate=False, settings="", has_store=False):
         directory.mkdir()
         self.binary, self.certs, self.tls, self.options = binary, directory / "certs", None, []
-        self.access = directory / "access.toml"
-        security = self._secure(needs_certificate) if is_secure else ""
-        pairs = [self._start_node(stack, directory, f"node-{number}", security + TIMING + settings) for number in range(size)]
+        tls = self._secure(needs_certificate) if is_secure else ""
+        names = [f"node-{number}" for number in range(size)]
+        files = {name: directory / f"{name}-access.toml" for name in [*names, "store"]}
+        for file in files.values():
+            write_access(file, [BEARER_TOKEN])
+        security = {name: f'access = "{file}"\n{tls}' if is_secure else "" for name, file in files.items()}
+        pairs = [self._start_node(stack, directory, name, security[name] + TIMING + settings) for name in names]
         self.addresses = [node.address for node, _ in pairs]
-        self.store = self._start_store(stack, directory, security) if has_store else None
+        self.store = self._start_store(stack, directory, security["store"]) if has_store else None
+        self.access = {address: file for address, file in zip([*self.addresses, self.store], files.values(), strict=True) if address}
         self.options += ["--store", self.store] if has_store else []
         single = ["--single"] if size == 1 else []
         self.run("cluster", "--timeout", f"{testkit.TIMEOUT}s", "init", *single, *self.addresses)
@@ -78,34 +88,30 @@ class Cluster:
         self.nodes, self.relays = [node for node, _ in pairs], [relay for _, relay in pairs]
 
     def _secure(self, needs_certificate):
-        """Creates certificates and an access file. Returns the settings of a server that uses them."""
+        """Creates certificates. Returns the TLS settings of a server that uses them."""
         certs = self.certs
         testkit.run(self.binary, "certs", certs, "--client", "operator", "--client", "worker")
-        self._write_access([BEARER_TOKEN])
         self.options = ["--ca", certs / "ca.pem", "--cert", certs / "operator.pem", "--key", certs / "operator.key"]
         self.tls = ssl.create_default_context(cafile=certs / "ca.pem")
         self.tls.load_cert_chain(certs / "operator.pem", certs / "operator.key")
         return (
-            f'access = "{self.access}"\n[tls]\nca = "{certs}/ca.pem"\ncertificate_needed = {json.dumps(needs_certificate)}\n'
+            f'[tls]\nca = "{certs}/ca.pem"\ncertificate_needed = {json.dumps(needs_certificate)}\n'
             f'certificate = "{certs}/server.pem"\nkey = "{certs}/server.key"\n'
         )
 
-    def _write_access(self, tokens):
-        hashes = (hashlib.sha256(token.encode()).hexdigest() for token in tokens)
-        replace_file(self.access, RULES + "".join(f'[[bearer]]\nname = "ci"\nsha256 = "{it}"\n' for it in hashes))
+    def accept_bearers(self, *tokens, refusing=None, servers=None):
+        """Lists these bearer tokens at the `servers`, by default at all. Waits until they accept them, and refuse the token `refusing`."""
+        servers = servers or list(self.access)
+        for server in servers:
+            write_access(self.access[server], tokens)
 
-    def accept_bearers(self, *tokens, refusing=None):
-        """Lists these bearer tokens in the access file. Waits until all servers accept them, and refuse the token `refusing`."""
-        self._write_access(tokens)
-        servers = [(address, "lease.v1.ClusterService/Status") for address in self.addresses]
-        servers += [(self.store, "store.v1.StoreService/Status")] if self.store else []
-
-        def is_refused(address, method, token):
-            return self._post(address, method, {}, token).get("reason") == "NOT_AUTHENTICATED"
+        def is_refused(server, token):
+            method = "store.v1.StoreService/Status" if server == self.store else "lease.v1.ClusterService/Status"
+            return self._post(server, method, {}, token).get("reason") == "NOT_AUTHENTICATED"
 
         for server in servers:
-            wait_for(lambda: not any(is_refused(*server, token) for token in tokens), "a server to accept a bearer token")
-            wait_for(lambda: not refusing or is_refused(*server, refusing), "a server to refuse a bearer token")
+            wait_for(lambda: not any(is_refused(server, token) for token in tokens), "a server to accept a bearer token")
+            wait_for(lambda: not refusing or is_refused(server, refusing), "a server to refuse a bearer token")
 
     def _start_node(self, stack, directory, name, settings):
         relay = stack.enter_context(closing(Relay()))

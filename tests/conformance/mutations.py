@@ -158,7 +158,9 @@ BUGS = [
     Bug("closes-polls-early", 4, 5, "a healthy waiter was marked", "node.go", "limit+limit/4", "limit/3"),
     Bug("notice-counts-as-finished", 10, 58, "must say abandoned", "lease.go", " && (l.notice == nil || l.wasAskedToStop)", ""),
     Bug("hand-over-counts-as-abandoned", 10, 58, "must say released", "lease.go", " || l.wasAskedToStop)", ")"),
-    Bug("no-retry-after-rotation", 13, 52, "the waiter has ended with", "credentials.go", "*credentials.bearer.Load() != bearer", "false"),
+    Bug("first-refused-token-is-final", 13, 52, "the waiter has ended with", "call.go", " && r.cluster.hasOnly(r.unaccepted)", ""),
+    Bug("takes-empty-bearer-file", 13, 52, "anonymous has no permission", "credentials.go", 'token == "" || ', ""),
+    Bug("unknown-end-is-final", 14, 55, "must succeed, but got {'error': 'ENDED'", "acquire.go", 'why != "cancelled"', 'why == "forced"'),
     Bug("unknown-reason-is-not-applied", 14, 55, "the Cancel after an unknown outcome", "wire.go", 'w.Metadata["applied"] != "no"', "false"),
     Bug(
         "unknown-fault-is-final",

@@ -6,6 +6,7 @@ import re
 from cluster import BEARER_TOKEN, replace_file, wait_for
 from driver import HOUR, TTL, expect
 from group import Group
+from relay import RESPONSES
 from scenarios import expect_early_loss, request_id_in, scenario, wait_behind_rival
 
 NEXT_TOKEN = "the-next-token-for-the-tests"
@@ -67,7 +68,7 @@ def start_with_bearer(testbed):
     return testbed.start_driver(CA=testbed.cluster.certs / "ca.pem", BEARER_FILE=file), file
 
 
-@scenario(52, is_secure=True, has_store=True)
+@scenario(52, size=3, is_secure=True, has_store=True)
 def the_application_does_not_notice_the_rotation_of_its_bearer_token(testbed):
     cluster, (driver, file) = testbed.cluster, start_with_bearer(testbed)
     group = Group(testbed, "service/orders", 2, ttl=TTL, work="count")
@@ -79,10 +80,21 @@ def the_application_does_not_notice_the_rotation_of_its_bearer_token(testbed):
     driver.send("observe", resource="service/busy").succeeds()
     driver.wait_for_leader(int(held["token"]), "")
 
-    cluster.accept_bearers(BEARER_TOKEN, NEXT_TOKEN)
-    replace_file(file, NEXT_TOKEN)
-    cluster.accept_bearers(NEXT_TOKEN, refusing=BEARER_TOKEN)
+    # A tool that rewrites the file in place leaves it empty for a while. New connections still need the old token.
+    replace_file(file, "")
+    testbed.stays_held(TTL // 2, lease)
+    testbed.reset()
     testbed.stays_held(TTL, lease)
+
+    # The leader, which clients prefer, drops the old token before it lists the new one.
+    late = cluster.nodes[0].address
+    others = [server for server in cluster.access if server != late]
+    cluster.accept_bearers(BEARER_TOKEN, NEXT_TOKEN, servers=others)
+    replace_file(file, NEXT_TOKEN)
+    cluster.accept_bearers(refusing=BEARER_TOKEN, servers=[late])
+    cluster.accept_bearers(NEXT_TOKEN, refusing=BEARER_TOKEN, servers=others)
+    testbed.stays_held(TTL, lease)
+    cluster.accept_bearers(NEXT_TOKEN)
 
     expect(not request.answer, f"the waiter has ended with {request.answer}")
     testbed.wait_for_queue("service/busy", "connected", "rival")
@@ -91,7 +103,7 @@ def the_application_does_not_notice_the_rotation_of_its_bearer_token(testbed):
     expect(not behind.done(), "the rival has overtaken the waiter")
     group.wait_for_shares({worker: 1, group.start(driver, "b"): 1})
     group.expect_starts(3)
-    expect(not driver.notices and not driver.outages, "the application has got a stop notice, or an observer's error")
+    expect(not (driver.notices or driver.outages or driver.failures), "the application has got a stop notice, or an observer's error")
 
 
 @scenario(53, is_secure=True)
@@ -192,3 +204,14 @@ def the_status_code_decides_about_an_unknown_reason(testbed):
     testbed.force_release(lease)
     expect_early_loss(lease)
     server.wait_for(edits)
+
+    # A waiter whose claim has ended for an unknown reason queues again. The reset drops a pushed event, so the client must ask.
+    edits, recording = renamed("cancelled", "postponed"), testbed.record_until("queued")
+    server, (held, request) = NewerServer(testbed, edits), wait_behind_rival(testbed, driver, "queued", HOUR)
+    testbed.hold(RESPONSES)
+    cluster.call("Cancel", requestId=base64.b64encode(request_id_in(recording())).decode())
+    testbed.reset()
+    server.wait_for(edits)
+    wait_for(lambda: request.answer or cluster.queue("queued") == ["connected"], "the waiter's new claim")
+    cluster.release(held)
+    testbed.stays_held(0, request.lease())
