@@ -79,7 +79,12 @@ def addresses(name: str, value: str | Iterable[str] | None, variable: str) -> li
         raise ValueError(f'no {name} given: pass "HOST:PORT,..." or set {variable}')
     if isinstance(value, str):
         return [address.strip() for address in value.split(",")]
-    return texts(name, value, '"HOST:PORT,..." or a list of "HOST:PORT"')
+    items = list(value) if isinstance(value, Iterable) and not isinstance(value, bytes) else [value]
+    for item in items:
+        if not isinstance(item, str):
+            # Omit the value, because it may be a URL with a password.
+            raise TypeError(f'{name}: got {type(item).__name__}, expected "HOST:PORT,..." or a list of "HOST:PORT"')
+    return items
 
 
 class Settings:
@@ -107,9 +112,9 @@ class Settings:
         for name in ("cert", "key", "bearer_file"):
             if self.ca is None and getattr(self, name) is not None:
                 raise ValueError(f"{name} {_NEEDS_TLS}")
-        for address in addresses:
-            if self.ca is None and address.startswith("https://"):
-                raise ValueError(f"{address} {_NEEDS_TLS}")
+        if self.ca is None and any(address.startswith("https://") for address in addresses):
+            # Omit the address, because it may contain a password.
+            raise ValueError(f"an address with https:// {_NEEDS_TLS}")
         if (self.cert is None) != (self.key is None):
             raise ValueError("cert and key must be set together")
 

@@ -97,6 +97,15 @@ def test_a_secret_in_place_of_a_file_name_is_not_printed(secured, monkeypatch, n
                 assert part not in repr(raised.value) + "".join(traceback.format_exception(raised.value))
 
 
+@pytest.mark.parametrize("url", ["https://a:SECRET@host:1", "https://a:SECRET,1@host:1"])
+def test_a_password_in_an_address_is_not_printed(url):
+    for value in (url, [url], url.encode(), [url.encode()]):
+        for create in (Client, Store):
+            with pytest.raises((TypeError, ValueError)) as raised:
+                create(value)
+            assert "SECRET" not in raised.exconly()
+
+
 @pytest.mark.parametrize(("key", "kind"), [("applied", Refused), ("renamed", Error)])
 def test_an_unknown_reason_is_kept_and_is_a_refusal_only_if_nothing_was_applied(directory, start, key, kind):
     port = free_port()
