@@ -47,8 +47,9 @@ class AsyncClient(BaseClient):
         Args:
             cancel_on_notice: Cancels the lease's `async with` block on a stop notice or a loss, as `asyncio.timeout`
                 does at its deadline. The block gets a `CancelledError`, and can still write in `finally` until the
-                lease is lost. `async with` then abandons the lease, and raises `LeaseLost`. A cancellation from
-                elsewhere stays a `CancelledError`. Without such a block, this option has no effect.
+                lease is lost. `async with` then abandons the lease, and raises `LeaseLost`, which is logged and counted
+                as a loss. A cancellation from elsewhere stays a `CancelledError`. Without such a block, this option has
+                no effect.
         """
         flag("cancel_on_notice", cancel_on_notice)
         return Acquisition(_take(self._acquire(resource, options), AsyncLease, cancel_on_notice))

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
 
-from . import _native
+from . import _log, _native
 from ._errors import LeaseLost
 from ._waiting import on_completion
 
@@ -69,7 +69,9 @@ class CancelScope:
 
         is_only_request = _uncancel(self._task) <= self._earlier_requests
         if is_only_request and isinstance(error, asyncio.CancelledError) and _is_for_notice(error):
-            return stopped.stop_error()
+            loss = stopped.report_interruption()
+            _log.flush_loss()
+            return loss
         return None
 
 

@@ -110,12 +110,17 @@ def flush(limit: float = _FLUSH_LIMIT) -> None:
             writer.write_queued(seconds)
 
 
+def flush_loss() -> None:
+    """Like `flush`, but with the longer limit for a loss."""
+    flush(_FLUSH_LIMIT_AFTER_LOSS)
+
+
 def flushing_on_loss(function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
     """Calls a native function. If it raises `LeaseLost`, the loss is logged first."""
     try:
         return function(*args, **kwargs)
     except LeaseLost:
-        flush(_FLUSH_LIMIT_AFTER_LOSS)
+        flush_loss()
         raise
 
 

@@ -53,7 +53,8 @@ class Stats:
         held: The number of leases that are valid now.
         waiting: The number of acquires in progress.
         grants: The number of leases that acquires have returned so far.
-        losses: The number of those leases that were lost. Releasing, abandoning and closing are no losses.
+        losses: The number of those leases that were lost, or whose block raised `LeaseLost` because of
+            `cancel_on_notice`. Releasing, abandoning and closing are no losses.
         failed_renewals: The number of renewals that got an error or no response in time, per lease and attempt.
         wait_time: The total duration of the acquires that have ended, with any result, in seconds.
         min_remaining: The smallest remaining validity of the held leases, in seconds. None if there is no lease.

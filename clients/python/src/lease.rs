@@ -173,10 +173,12 @@ impl Lease {
         self.valid().map(|_| self.token)
     }
 
-    /// The `LeaseLost` for work that was cancelled because of `should_stop`.
-    fn stop_error(&self) -> PyErr {
+    /// Logs and counts the loss for work that was cancelled because of `should_stop`, and returns
+    /// its `LeaseLost`.
+    fn report_interruption(&self) -> PyErr {
         match self.own() {
             Ok(held) => {
+                internal::report_interruption(held.guard());
                 let loss = held.guard().stop_reason().unwrap_or(LostReason::Released.into());
                 lost(&self.resource, self.token, loss)
             }

@@ -215,3 +215,27 @@ def test_the_history_tells_finished_work_from_work_that_was_given_up(cluster, cl
     for name, ending in expected.items():
         history = cluster.run("history", f"{resource}/{name}").replace(f"{resource}/{name}", "")
         assert set(re.findall("released|abandoned|expired", history)) == {ending}, (name, history)
+
+
+@pytest.mark.parametrize("ending", ["pass", "await lease.release()", "lose()"])
+def test_a_block_that_a_notice_has_cancelled_is_logged_and_counted_as_one_loss(resource, start, ending):
+    program = start(f"""
+        import asyncio
+        {LOSE}
+        async def main():
+            client, options = AsyncClient(timeout=60), dict(ttl=300, max_hold=0.001, cancel_on_notice=True)
+            async with client.acquire(f"finished/{{time.time_ns()}}", **options) as lease:
+                while not lease.should_stop():
+                    time.sleep(0.01)
+            assert client.stats().losses == 0
+            try:
+                async with client.acquire(f"cancelled/{{time.time_ns()}}", **options) as lease:
+                    try:
+                        await asyncio.sleep(600)
+                    finally:
+                        {ending}
+            except LeaseLost:
+                os._exit(0 if (client.stats().held, client.stats().losses) == (0, 1) else 1)
+        asyncio.run(main())
+    """)
+    assert re.findall(r"lease lost: .*max_hold.* resource=(\w+)/", program.finish()) == ["cancelled"]
