@@ -31,7 +31,8 @@ class _Method:
 
 class _Exit(_native.Exit):
     def __init__(self, owner: LeaseHandle, passing: type[BaseException] | None, *_: object) -> None:
-        self.logging_failure = logging_failure(", ".join(lease.resource for lease in owner._natives), passing)
+        leases = ", ".join(f"{lease.resource} (token {lease.token})" for lease in owner._natives)
+        self.logging_failure = logging_failure(leases, passing)
         # A generator or coroutine must not wait while the garbage collector closes it.
         self.waits = passing is not GeneratorExit
 

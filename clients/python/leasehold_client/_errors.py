@@ -18,11 +18,12 @@ def log_exception(message: str, *values: object) -> None:
     logger().exception(message, *values)
 
 
-def warn_unreachable(resource: str) -> None:
+def warn_unreachable(resource: str, token: int) -> None:
     warn(
-        "the lease on %s was garbage collected without a release, so it is no longer renewed and expires after its "
-        "ttl; use `with`, or keep the lease until you release it",
+        "the lease on %s (token %d) was garbage collected without a release, so it is no longer renewed and expires "
+        "after its ttl; use `with`, or keep the lease until you release it",
         resource,
+        token,
     )
 
 

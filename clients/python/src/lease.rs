@@ -127,8 +127,9 @@ impl Drop for Lease {
         }
         Python::try_attach(|py| {
             let passing = PyErr::take(py);
-            let warned = (py.import("leasehold_client._errors"))
-                .and_then(|errors| errors.call_method1("warn_unreachable", (&self.resource,)));
+            let warned = py.import("leasehold_client._errors").and_then(|errors| {
+                errors.call_method1("warn_unreachable", (&self.resource, self.token))
+            });
             if let Err(error) = warned {
                 error.write_unraisable(py, None);
             }

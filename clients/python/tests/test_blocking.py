@@ -70,7 +70,7 @@ def test_a_release_timeout_raises_if_explicit_and_is_only_logged_on_block_exit(c
             with second:
                 pass
         assert isinstance(release.exception(), Unavailable)
-    assert f"the release of {second.resource} is not confirmed" in caplog.text
+    assert f"the release of {second.resource} (token {second.token}) is not confirmed" in caplog.text
     for lease in (first, second):
         Client().acquire(lease.resource, wait=100).release()
 

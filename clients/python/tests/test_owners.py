@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import re
 import subprocess
 import sys
 from contextlib import AsyncExitStack
@@ -31,6 +32,7 @@ def test_only_a_garbage_collected_lease_warns_and_expires(client, resource, capl
     forgotten = [f"{resource}/{name}" for name in ("set", "async", "error")]
     client.acquire_all(forgotten, wait=60).release()
     assert [record.args[0] for record in caplog.records] == forgotten
+    assert re.search(r"/set \(token \d+\) was garbage collected", caplog.text)
     fenced.put("key", "value")
     kept.release()
 
