@@ -262,6 +262,7 @@ class Lease(BaseLease, _BlockingLeaseHandle):
     Leaving `with` ends the lease:
 
     * Normally, it releases the lease. If the cluster does not answer, that is only logged, to "leasehold_client".
+      The wait ends after the client's `timeout`, or earlier if the lease expires.
     * If the lease was lost meanwhile, it raises `LeaseLost`, because a part of the block ran without the lease.
     * After an exception, it abandons the lease and lets the exception propagate.
 

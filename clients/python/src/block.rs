@@ -4,7 +4,7 @@ use pyo3::prelude::*;
 use pyo3::types::PyTuple;
 
 use crate::call::Call;
-use crate::lease::end;
+use crate::lease::{Wait, end_all};
 
 /// A base class with `__enter__`.
 #[pyclass(frozen, subclass)]
@@ -34,7 +34,8 @@ impl Exit {
     #[new]
     #[pyo3(signature = (owner, *error))]
     fn new(owner: &Bound<'_, PyAny>, error: &Bound<'_, PyTuple>) -> PyResult<Self> {
-        let call = end(owner.getattr("_natives")?.extract()?, error.get_item(0)?.is_none());
+        let leases = owner.getattr("_natives")?.extract()?;
+        let call = end_all(leases, error.get_item(0)?.is_none(), Wait::WhileValid);
         Ok(Self { call: Py::new(owner.py(), call)? })
     }
 }

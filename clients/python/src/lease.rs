@@ -2,10 +2,12 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use futures_util::future::{join_all, select_all};
 use leasehold_client::types::Fault;
 use leasehold_client::{Error, LeaseGuard, LeaseState, LostReason, Shard, internal};
+use leasehold_clock::{Clock, MachineClock};
 use pyo3::prelude::*;
 use tokio::time::timeout;
 
@@ -52,19 +54,44 @@ pub(crate) struct SharedGuard {
     shared: Arc<Shared>,
 }
 
+/// How long to wait for the response to a release. The release then continues in the background.
+#[derive(Clone, Copy)]
+pub(crate) enum Wait {
+    /// For the client's timeout.
+    UntilTimeout,
+    /// Also at most until the lease expires, because the response is then of no use to a block.
+    WhileValid,
+}
+
 impl SharedGuard {
     pub(crate) fn guard(&self) -> &LeaseGuard {
         self.guard.as_ref().expect("only the drop takes the guard")
     }
 
     /// Ends the lease now. The future only waits for the response.
-    fn end(&self, work_stopped: bool) -> impl Future<Output = Result<(), Failure>> + use<> {
-        let (answer, servers) = (self.guard().end(work_stopped), Arc::clone(&self.shared.servers));
-        let limit = servers.timeout;
-        servers.explain(async move {
+    fn end(
+        &self,
+        work_stopped: bool,
+        wait: Wait,
+    ) -> impl Future<Output = Result<(), Failure>> + use<> {
+        let (guard, servers) = (self.guard(), Arc::clone(&self.shared.servers));
+        let (answer, limit) = (guard.end(work_stopped), servers.timeout);
+        let loss = guard.check().err().filter(|loss| loss.reason != LostReason::Released);
+        let answer = servers.explain(async move {
             let why = || format!("the release got no response within {limit:?}");
             timeout(limit, answer).await.map_err(|_| Fault::OutcomeUnknown { why: why() })?
-        })
+        });
+        let remaining = match wait {
+            Wait::UntilTimeout => Duration::MAX,
+            Wait::WhileValid => guard.bound().remaining(&MachineClock.read()),
+        };
+        async move {
+            let why = "the release got no response before the lease expired".into();
+            let answer = timeout(remaining, answer).await;
+            // A known loss takes precedence over a missing response.
+            loss.map_or(Ok(()), Err)?;
+            answer.map_err(|_| Fault::OutcomeUnknown { why })?
+        }
     }
 }
 
@@ -226,13 +253,19 @@ fn wait_for_any(leases: &Leases<'_>, seconds: f64, wanted: fn(&LeaseState) -> bo
     })
 }
 
-/// Ends the leases now. The call waits for the responses, and reports a loss before any other
-/// error.
+/// An explicit release. See [`end_all`].
 #[pyfunction]
 pub(crate) fn end(leases: Leases<'_>, work_stopped: bool) -> Call {
+    end_all(leases, work_stopped, Wait::UntilTimeout)
+}
+
+/// Ends the leases now. The call waits for the responses, and reports a loss before any other
+/// error.
+pub(crate) fn end_all(leases: Leases<'_>, work_stopped: bool, wait: Wait) -> Call {
     leases.iter().for_each(|lease| lease.is_ended.store(true, Ordering::Relaxed));
     let names: Vec<_> = leases.iter().map(|lease| (lease.resource.clone(), lease.token)).collect();
-    let answers = own_all(&leases).map(|all| join_all(all.iter().map(|it| it.end(work_stopped))));
+    let answers =
+        own_all(&leases).map(|all| join_all(all.iter().map(|it| it.end(work_stopped, wait))));
     Call::new(async move {
         let answers = answers?.await;
         for (answer, (resource, token)) in answers.iter().zip(names) {

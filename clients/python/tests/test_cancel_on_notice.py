@@ -7,7 +7,7 @@ from asyncio import CancelledError, create_task, current_task, sleep
 from contextlib import suppress
 
 import pytest
-from leasehold_client import AsyncClient, AsyncStore, Held, LeaseLost
+from leasehold_client import AsyncClient, AsyncStore, Client, Held, LeaseLost
 
 from testkit import wait_for
 
@@ -255,3 +255,15 @@ def test_a_block_is_not_cancelled_by_default(resource):
             await sleep(0.01)
 
     asyncio.run(main())
+
+
+def test_a_cancelled_block_waits_for_the_cluster_only_until_its_lease_expires(cluster, resource, caplog):
+    async def main():
+        lease = await AsyncClient(timeout=FOREVER).acquire(resource, ttl=3, notice=1, cancel_on_notice=True)
+        with cluster.frozen():
+            async with asyncio.timeout(FOREVER / 10), lease:
+                await sleep(FOREVER)
+
+    pytest.raises(LeaseLost, asyncio.run, main())
+    assert "no response before the lease expired" in caplog.text
+    Client(timeout=60).acquire(resource, wait=100).release()
