@@ -285,6 +285,7 @@ class LeaseSet(BaseLeaseSet[Lease], _BlockingLeaseHandle):
     """The leases from `Client.acquire_all`: a mapping from each resource to its `Lease`, in byte order.
 
     A stop notice or loss of any lease applies to the whole set. `with`, `release` and `abandon` end all leases.
+    After such a notice or loss, the cluster's history says "abandoned" for all of them.
     """
 
     _lease_class = Lease

@@ -68,14 +68,14 @@ impl SharedGuard {
         self.guard.as_ref().expect("only the drop takes the guard")
     }
 
-    /// Ends the lease now. The future only waits for the response.
-    fn end(
+    /// Waits for the `answer` to the release of this lease.
+    fn wait_for_release<F: Future<Output = Result<(), Error>>>(
         &self,
-        work_stopped: bool,
+        answer: F,
         wait: Wait,
-    ) -> impl Future<Output = Result<(), Failure>> + use<> {
+    ) -> impl Future<Output = Result<(), Failure>> + use<F> {
         let (guard, servers) = (self.guard(), Arc::clone(&self.shared.servers));
-        let (answer, limit) = (guard.end(work_stopped), servers.timeout);
+        let limit = servers.timeout;
         let loss = guard.check().err().filter(|loss| loss.reason != LostReason::Released);
         let answer = servers.explain(async move {
             let why = || format!("the release got no response within {limit:?}");
@@ -264,8 +264,11 @@ pub(crate) fn end(leases: Leases<'_>, work_stopped: bool) -> Call {
 pub(crate) fn end_all(leases: Leases<'_>, work_stopped: bool, wait: Wait) -> Call {
     leases.iter().for_each(|lease| lease.is_ended.store(true, Ordering::Relaxed));
     let names: Vec<_> = leases.iter().map(|lease| (lease.resource.clone(), lease.token)).collect();
-    let answers =
-        own_all(&leases).map(|all| join_all(all.iter().map(|it| it.end(work_stopped, wait))));
+    let answers = own_all(&leases).map(|all| {
+        let guards: Vec<_> = all.iter().map(|held| held.guard()).collect();
+        let answers = all.iter().zip(internal::end_all(&guards, work_stopped));
+        join_all(answers.map(|(held, answer)| held.wait_for_release(answer, wait)))
+    });
     Call::new(async move {
         let answers = answers?.await;
         for (answer, (resource, token)) in answers.iter().zip(names) {

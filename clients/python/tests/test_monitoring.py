@@ -239,3 +239,17 @@ def test_a_block_that_a_notice_has_cancelled_is_logged_and_counted_as_one_loss(r
         asyncio.run(main())
     """)
     assert re.findall(r"lease lost: .*max_hold.* resource=(\w+)/", program.finish()) == ["cancelled"]
+
+
+@pytest.mark.parametrize("trouble", ["notice", "loss"])
+def test_a_notice_or_loss_of_one_lease_marks_its_whole_set_as_abandoned(cluster, client, resource, trouble):
+    a, b = f"{resource}/a", f"{resource}/b"
+    with suppress(LeaseLost), client.acquire_all([a, b], ttl=9, lock_delay=600) as leases:
+        if trouble == "notice":
+            cluster.run("revoke", a, "--token", leases[a].token, "--reason", "test", "--no-wait")
+        else:
+            cluster.force_release(leases[a])
+        assert leases.wait_notice() and not leases[b].should_stop()
+    assert re.findall("released|abandoned", cluster.run("history", b).replace(b, "")) == ["abandoned"]
+    # The work has stopped, so the lock-delay does not apply.
+    client.acquire(b).release()
