@@ -165,9 +165,10 @@ impl Claims {
         self.advance_to(&now);
         match problem {
             Problem::Access(refusal) => self.refuse_unsent(&refusal.into(), now),
-            // Connecting sends no claim, so the request was definitely not applied.
+            // Connecting sends no claim, so the request was definitely not applied. An earlier error
+            // is kept, because a broken connection says less than a TLS alert, for example.
             Problem::Fault(Fault::OutcomeUnknown { why }) => {
-                self.unreachable = Some(Fault::Unreachable { why });
+                self.unreachable.get_or_insert(Fault::Unreachable { why });
             }
             Problem::Fault(fault) => self.unreachable = Some(fault),
             other => tracing::debug!(problem = %other, "an unexpected response on a new stream"),

@@ -78,6 +78,7 @@ impl Retrier {
         let mut timeouts = self.timeouts.lock().clone();
         let mut route = Route::new(self.preferred.load(Ordering::Relaxed));
         let mut unknown: Option<Fault> = None;
+        let mut connect_error: Option<String> = None;
         let mut other_clusters_in_a_row = 0;
         let mut denials = Denials::default();
         let mut open: Vec<Attempt<Fut>> = Vec::new();
@@ -86,7 +87,8 @@ impl Retrier {
                 Some((identity, purpose)) => identity.cluster_id_for_call(purpose, deadline).await,
                 None => Ok(None),
             };
-            let own = own.map_err(|last| self.give_up(unknown.clone(), &open, last))?;
+            let own =
+                own.map_err(|last| self.give_up(unknown.clone(), &open, last, &connect_error))?;
             if open.len() == OPEN_ATTEMPTS_MAX {
                 unknown.get_or_insert_with(|| self.timeout_fault(&open[0]));
                 open.pop();
@@ -116,6 +118,9 @@ impl Retrier {
                     Some((at, Err(Error::Fault(fault)))) => {
                         if !fault.surely_not_applied() {
                             unknown.get_or_insert_with(|| fault.clone());
+                        }
+                        if let Fault::Unreachable { why } = &fault {
+                            connect_error = Some(why.clone());
                         }
                         open.remove(at);
                         // The timeout of this attempt has already caused a retry.
@@ -158,7 +163,7 @@ impl Retrier {
                     other_clusters_in_a_row += 1;
                     let may_follow = purpose == Purpose::Read && !identity.is_pinned();
                     if other_clusters_in_a_row >= addresses.len() && !may_follow {
-                        return Err(self.give_up(unknown, &open, fault));
+                        return Err(self.give_up(unknown, &open, fault, &connect_error));
                     }
                 } else {
                     other_clusters_in_a_row = 0;
@@ -188,7 +193,7 @@ impl Retrier {
                 };
                 is_backing_off = again + reserve < deadline && should_retry(&fault);
                 if !is_backing_off && (open.is_empty() || runtime.now() >= deadline) {
-                    return Err(self.give_up(unknown, &open, fault));
+                    return Err(self.give_up(unknown, &open, fault, &connect_error));
                 }
                 until = if is_backing_off { again } else { deadline };
             }
@@ -196,11 +201,21 @@ impl Retrier {
     }
 
     /// The error of a call without a definite response. An unanswered attempt may still be applied.
-    fn give_up<F>(&self, unknown: Option<Fault>, open: &[Attempt<F>], last: Fault) -> Error {
-        unknown
-            .or_else(|| open.first().map(|oldest| self.timeout_fault(oldest)))
-            .unwrap_or(last)
-            .into()
+    /// The text then also has the last error of a connection attempt, which may name the cause.
+    fn give_up<F>(
+        &self,
+        unknown: Option<Fault>,
+        open: &[Attempt<F>],
+        last: Fault,
+        connect_error: &Option<String>,
+    ) -> Error {
+        let unknown = unknown.or_else(|| open.first().map(|oldest| self.timeout_fault(oldest)));
+        match (unknown.unwrap_or(last), connect_error) {
+            (Fault::OutcomeUnknown { why }, Some(other)) => {
+                Fault::OutcomeUnknown { why: format!("{why}; another attempt: {other}") }.into()
+            }
+            (fault, _) => fault.into(),
+        }
     }
 
     fn timeout_fault<F>(&self, attempt: &Attempt<F>) -> Fault {
@@ -339,6 +354,21 @@ mod tests {
         };
         let error = retrier.call(None, ask, |_| true).await.unwrap_err();
         assert!(matches!(error, Error::Fault(Fault::OutcomeUnknown { .. })), "{error}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_broken_connection_does_not_hide_why_the_other_attempts_were_rejected() {
+        let config = ClientConfig { endpoints: vec!["127.0.0.1:1".into()], ..Default::default() };
+        let (retrier, attempts) = (Retrier::new(config.try_into().unwrap()), AtomicUsize::new(0));
+        let ask = |_| async {
+            Err::<(), _>(match attempts.fetch_add(1, Ordering::Relaxed) {
+                0 => crate::error::outcome_unknown("broken pipe").into(),
+                _ => Fault::Unreachable { why: "no certificate".into() }.into(),
+            })
+        };
+        let error = retrier.call(None, ask, |_| true).await.unwrap_err();
+        assert_eq!(error.reason(), "OUTCOME_UNKNOWN");
+        assert!(error.to_string().contains("no certificate"), "{error}");
     }
 
     #[tokio::test(start_paused = true)]
