@@ -84,7 +84,7 @@ BUGS = [
     ),
     Bug("waits-at-one-node", 4, 12, "for the answer to", "call.go", "if r.latest != nil {", "if r.latest != nil && r.interval == 0 {"),
     Bug("reports-wait-over-as-ended", 5, 4, "must fail with WAIT_OVER", "acquire.go", '"wait over"', '"never"'),
-    Bug("gives-up-after-expiry", 5, 9, "must succeed, but got {'error': 'ENDED'", "acquire.go", '"expired"', '"never"'),
+    Bug("gives-up-after-expiry", 5, 9, "must succeed, but got {'error': 'ENDED'", "acquire.go", '== "HELD":', '== "HELD" || hasExpired:'),
     Bug("returns-aged-grant", 6, 8, "the lease was returned with", "acquire.go", "least := lease.ttl / 2", "least := lease.ttl * 0"),
     Bug(
         "ignores-token-of-renewal",
@@ -103,7 +103,7 @@ BUGS = [
         "no-cancel-after-cancellation",
         8,
         6,
-        "holders = 0",
+        "queueLength = 0",
         "acquire.go",
         "if acquire.unsettled > 0 &&",
         "if acquire.unsettled > 0 && ctx.Err() == nil &&",
