@@ -106,7 +106,9 @@ impl SharedView {
 
     /// The loss, if the lease is lost or released at this moment.
     pub(crate) fn loss(&self) -> Option<Loss> {
-        self.state().remaining().err().and_then(|_| self.view.lock().loss())
+        let mut view = self.view.lock();
+        self.refresh_state(&mut view);
+        view.loss()
     }
 
     /// See [`LeaseGuard::stop_reason`](crate::LeaseGuard::stop_reason).
