@@ -206,9 +206,8 @@ impl Lease {
     fn report_interruption(&self) -> PyErr {
         match self.own() {
             Ok(held) => {
-                internal::report_interruption(held.guard());
-                let loss = held.guard().stop_reason().unwrap_or(LostReason::Released.into());
-                lost(&self.resource, self.token, loss)
+                let loss = internal::report_interruption(held.guard());
+                lost(&self.resource, self.token, loss.unwrap_or(LostReason::Released.into()))
             }
             Err(forked) => forked,
         }

@@ -100,9 +100,10 @@ pub fn expected_loss(lease: &LeaseGuard) -> Loss {
 
 /// Logs and counts the lease's [stop reason](LeaseGuard::stop_reason) as its loss, unless a loss is
 /// already logged. Call it before you report work that a stop notice has interrupted as a lost
-/// lease. It also works after the release. Without a stop reason, it does nothing.
-pub fn report_interruption(lease: &LeaseGuard) {
-    lease.lease().view.report_interruption();
+/// lease. It also works after the release. Without a stop reason, it does nothing. Returns the
+/// stop reason.
+pub fn report_interruption(lease: &LeaseGuard) -> Option<Loss> {
+    lease.lease().view.report_interruption()
 }
 
 /// Fails with `WRONG_DATABASE` if the client's stores do not all use the same database.

@@ -82,7 +82,7 @@ async fn a_release_after_a_stop_notice_is_a_loss_only_if_it_is_reported_as_an_in
     clock.advance(ms(100));
     within(lease.end(true)).await.unwrap();
     assert_eq!(client.stats().losses, 0);
-    (0..2).for_each(|_| crate::internal::report_interruption(&lease));
+    (0..2).for_each(|_| drop(crate::internal::report_interruption(&lease)));
     assert_eq!((log::lines("lease lost").len(), client.stats().losses), (1, 1));
 }
 
