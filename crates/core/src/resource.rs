@@ -88,8 +88,8 @@ impl Resource {
         self.holders().into_iter().flat_map(|holders| holders.in_lock_delay.values().copied())
     }
 
-    /// The claims from this position on. Leases and waiters are merged
-    /// by age. So a grant moves a claim to a later position, and paging cannot miss it.
+    /// The claims from this position on. Leases and waiters are merged by age. So a grant moves a
+    /// claim to a later position, and paging cannot miss it.
     pub(crate) fn claims_from<'a>(
         &'a self,
         start: Position,

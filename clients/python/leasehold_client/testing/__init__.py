@@ -21,8 +21,9 @@ from .._waiting import block_on, flush
 __all__ = ["Cluster"]
 
 # In seconds. It is long, because the machines that run tests are often busy.
-_LEASE_ENDED = 76
 _TIMEOUT = 60
+# The exit code of the CLI for a lease that has already ended.
+_LEASE_ENDED = 76
 
 
 class Cluster:

@@ -68,9 +68,9 @@ impl Client {
 /// outages.
 ///
 /// Candidates become leader in FIFO order. A candidate that is disconnected at its turn is skipped,
-/// but keeps its position for its ttl. A claim can wait for at most 24 h, so a candidate sends a
-/// new acquire every 24 h. That moves it to the back of the queue. Cancel safe: dropping the future
-/// withdraws the candidate.
+/// but keeps its position for its ttl, at most 30 s. A claim can wait for at most 24 h, so a
+/// candidate sends a new acquire every 24 h. That moves it to the back of the queue. Cancel safe:
+/// dropping the future withdraws the candidate.
 ///
 /// # Errors
 /// See [`Client::campaign`].
