@@ -159,6 +159,9 @@ pub struct Author {
 pub struct Outcome {
     /// The state's revision just after this command and its effects.
     pub revision: Revision,
+    /// Equal to `revision`, unless the proposer has split a renewal. `revision` then belongs to the
+    /// earliest part, and this one to the latest.
+    pub last_revision: Revision,
     /// Lease time at which the command was applied.
     pub at: LeaseTime,
     /// The command-specific result.

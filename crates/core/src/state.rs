@@ -278,7 +278,8 @@ impl LeaseState {
 
     fn outcome(&self, answer: Result<Answer, Refusal>) -> Outcome {
         let answer = answer.unwrap_or_else(Answer::Refused);
-        Outcome { revision: self.counters.revision, at: self.counters.now, answer }
+        let Counters { revision, now, .. } = self.counters;
+        Outcome { revision, last_revision: revision, at: now, answer }
     }
 
     fn expire(&mut self, handle: Handle, events: &mut Vec<Event>) -> Removal {

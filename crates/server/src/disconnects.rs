@@ -35,7 +35,7 @@ pub(crate) fn waiters_in(outcome: &Outcome) -> impl Iterator<Item = Waiter> {
     };
     let claims = one.into_iter().chain(renewed.iter().flatten());
     let waiting = claims.filter(|claim| matches!(claim.standing, Standing::Waiting { .. }));
-    waiting.map(|claim| (claim.request, outcome.revision))
+    waiting.map(|claim| (claim.request, outcome.last_revision))
 }
 
 /// How long the node waits for the next poll, after a poll has reached its deadline.

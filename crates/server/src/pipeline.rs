@@ -177,9 +177,17 @@ impl Pipeline {
         if claims_in(&mut outcome.answer).next().is_some() {
             context.call.protect_connection();
         }
-        Admission::wait_for_response_turn(context, &outcome.answer, behind).await?;
+        if let Err(fault) =
+            Admission::wait_for_response_turn(context, &outcome.answer, behind).await
+        {
+            // A session needs the last revision of each waiting claim, to mark it as disconnected.
+            let claims = claims_in(&mut outcome.answer);
+            let waiting = claims.filter(|(_, it)| matches!(it.standing, Standing::Waiting { .. }));
+            waiting.for_each(|(at, claim)| on_claim(claim, at >= by_token));
+            return Err(fault.into());
+        }
         let cluster_id = self.protection.grant_keys.as_ref().and_then(|_| self.node.cluster_id());
-        let revision = outcome.revision;
+        let revision = outcome.last_revision;
         for (at, claim) in claims_in(&mut outcome.answer) {
             on_claim(claim, at >= by_token);
             if matches!(claim.standing, Standing::Waiting { .. }) {

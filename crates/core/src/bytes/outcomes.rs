@@ -25,7 +25,7 @@ pub fn decode_outcomes(bytes: &[u8]) -> Result<Vec<Outcome>, DecodeError> {
     reader.finish().map(|()| outcomes)
 }
 
-struct_layout!(Outcome { revision, at, answer }, bytes_min: 3);
+struct_layout!(Outcome { revision, last_revision, at, answer }, bytes_min: 4);
 
 enum_layout!(Answer, "answer" {
     1 => Claim(claim),

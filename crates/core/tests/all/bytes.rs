@@ -256,7 +256,8 @@ fn every_outcome() -> Vec<Outcome> {
         Answer::Pulsed,
     ];
     answers.extend(refusals.into_iter().map(Answer::Refused));
-    let outcome = |answer| Outcome { revision: Revision(u64::MAX), at: LeaseTime(1), answer };
+    let (revision, last_revision) = (Revision(u64::MAX - 1), Revision(u64::MAX));
+    let outcome = |answer| Outcome { revision, last_revision, at: LeaseTime(1), answer };
     answers.into_iter().map(outcome).collect()
 }
 
@@ -303,7 +304,7 @@ fn the_encoding_of_outcomes_and_claims_is_stable() {
     };
     let outcomes = encode_outcomes(DataVersion::OLDEST, &every_outcome());
     let snapshot = busy_state().snapshot();
-    assert_eq!([hash(&outcomes), hash(&snapshot)], [6183699730114332070, 13588499247712860217]);
+    assert_eq!([hash(&outcomes), hash(&snapshot)], [777027917748149056, 13588499247712860217]);
 }
 
 /// A small change to a document. The result may still be valid.

@@ -277,6 +277,12 @@ impl CallInfo {
             .is_some_and(|it| it.is_ended() || it.slot.is_closed.load(Ordering::Acquire))
     }
 
+    /// Whether the connection has ended without an eviction. Every charge fails from then on, often
+    /// before the service sees the end of the call's streams.
+    pub fn is_disconnected(&self) -> bool {
+        self.call.as_ref().is_some_and(|call| call.slot.is_vacated()) && !self.is_evicted()
+    }
+
     /// Charges memory that the service keeps until the call ends, such as [`STREAM_BYTES`].
     ///
     /// # Errors

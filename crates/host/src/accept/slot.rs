@@ -380,6 +380,10 @@ impl ConnectionSlot {
         self.is_closed.load(Ordering::Acquire)
     }
 
+    pub(crate) fn is_vacated(&self) -> bool {
+        self.bytes.load(Ordering::Relaxed) == EVICTED
+    }
+
     pub(crate) fn vacate(&self) {
         self.port.taken.lock().remove(self);
         // The bytes of a closed connection no longer count, because its tasks free them as soon as

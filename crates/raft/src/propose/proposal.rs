@@ -186,6 +186,7 @@ fn join(parts: impl Iterator<Item = CommandResult>) -> CommandResult {
                 (Answer::Renewed(items), Answer::Renewed(all)) => {
                     all.extend(items);
                     whole.revision = whole.revision.min(part.revision);
+                    whole.last_revision = whole.last_revision.max(part.last_revision);
                     whole.at = whole.at.min(part.at);
                 }
                 (other, Answer::Renewed(_)) => whole.answer = other,
@@ -308,7 +309,8 @@ mod tests {
         let token = |item| FencingToken::new(item as u64 + 1).expect("a token");
         let refusal = |item| Err(Refusal::TokenNotFound { token: token(item) });
         let answer = Answer::Renewed((0..items).map(refusal).collect());
-        Ok(Outcome { revision: Revision(revision), at: LeaseTime(10 * revision), answer })
+        let (at, revision) = (LeaseTime(10 * revision), Revision(revision));
+        Ok(Outcome { revision, last_revision: revision, at, answer })
     }
 
     #[test]
@@ -323,6 +325,7 @@ mod tests {
         first.send(renewed(8, 4));
         let whole = proposal.now_or_never().expect("result").expect("an outcome");
         assert_eq!((whole.revision, whole.at), (Revision(7), LeaseTime(70)));
+        assert_eq!(whole.last_revision, Revision(9));
         let Answer::Renewed(items) = whole.answer else { panic!("{whole:?}") };
         let tokens = items.into_iter().map(|item| match item {
             Err(Refusal::TokenNotFound { token }) => token.get(),

@@ -53,7 +53,7 @@ async fn acquire_and_wait(
     let outcome = guard.commit(context, command).await;
     // The wait for the resource is not part of the call's latency.
     pipeline.monitor.time(&rpcs::ACQUIRE, pipeline.node.runtime().now() - began);
-    let Outcome { answer, at, mut revision } = outcome?;
+    let Outcome { answer, at, mut revision, .. } = outcome?;
     let Answer::Claim(mut claim) = answer else { return Err(unexpected(&answer)) };
     if matches!(claim.standing, Standing::Waiting { .. }) {
         // A call without `wait` has no permit yet, but can reuse the request id of a waiting claim.

@@ -1,7 +1,8 @@
 //! Subscriptions to the events of single claims.
 //!
 //! A subscriber is a waiting call or a session that receives events through a queue. The hub never
-//! waits for it. The queue is unbounded, because it gets at most three events per claim.
+//! waits for it. The queue is unbounded, because a claim has few events. Only the marks of a
+//! disconnect can repeat, and each of them needs a new call and a log entry.
 //!
 //! If the hub itself has lost events, each subscriber is notified. This is safe because events are
 //! only hints: the response to the next renewal has the claim's state.

@@ -141,7 +141,9 @@ impl Task {
 
     fn on_renewal_result(&mut self, claims: Vec<RequestId>, outcome: Result<Outcome, Fault>) {
         let (revision, at, items) = match outcome {
-            Ok(Outcome { revision, at, answer: Answer::Renewed(items) }) => (revision, at, items),
+            Ok(Outcome { revision, at, answer: Answer::Renewed(items), .. }) => {
+                (revision, at, items)
+            }
             Ok(other) => {
                 let why = format!("unexpected result of a renewal: {:?}", other.answer);
                 return self.on_failure(claims, &Fault::OutcomeUnknown { why });

@@ -163,22 +163,23 @@ async fn a_disconnect_marks_only_the_waiting_claims_whose_last_request_was_on_th
 async fn a_claim_is_marked_although_its_request_was_in_flight_at_the_disconnect() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.lease(0);
-    granted(&mut client, acquire_long("r")).await;
-    let (mut session, _) = Session::open(&mut cluster.lease(0)).await;
-    let claim = pb::AcquireRequest { holder: "dead".into(), ..acquire_waiting("r") };
-    let renew = pb::RenewRequest { tokens: vec![], request_ids: vec![claim.request_id.clone()] };
-    session.ask(Command::Acquire(Box::new(claim))).await;
-    // The node answers a malformed request without the log. So it has read the renewals by then.
-    for _ in 0..20 {
-        session.send(Command::Renew(renew.clone())).await;
+    // The disconnect races with the responses. The node splits and throttles large renewals.
+    for (round, items) in [1; 20].into_iter().chain([1_000; 5]).enumerate() {
+        let resource = format!("r{round}");
+        granted(&mut client, acquire_long(&resource)).await;
+        let (mut session, _) = Session::open(&mut cluster.lease(0)).await;
+        let claim = pb::AcquireRequest { holder: "dead".into(), ..acquire_waiting(&resource) };
+        let request_ids = vec![claim.request_id.clone(); items];
+        let renew = pb::RenewRequest { tokens: vec![], request_ids };
+        session.ask(Command::Acquire(Box::new(claim))).await;
+        for _ in 0..20 {
+            session.send(Command::Renew(renew.clone())).await;
+        }
+        // The node answers a malformed request without the log. It has read the renewals by then.
+        session.ask(Command::Renew(pb::RenewRequest::default())).await;
+        drop(session);
+        wait_for_disconnected(&client, &resource, &["dead"]).await;
     }
-    session.send(Command::Renew(pb::RenewRequest::default())).await;
-    while !matches!(
-        session.next().await,
-        Ok(Some(pb::SessionResponse { message: Some(Message::Failed(_)), .. }))
-    ) {}
-    drop(session);
-    wait_for_disconnected(&client, "r", &["dead"]).await;
 }
 
 #[tokio::test]

@@ -131,7 +131,8 @@ impl Model {
     }
 
     fn outcome(&self, answer: Answer) -> Outcome {
-        Outcome { revision: Revision(self.revision), at: LeaseTime(self.now), answer }
+        let revision = Revision(self.revision);
+        Outcome { revision, last_revision: revision, at: LeaseTime(self.now), answer }
     }
 
     fn renew(&mut self, renew: &Renew, events: &mut Vec<Event>) -> Answer {

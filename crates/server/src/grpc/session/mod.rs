@@ -98,6 +98,7 @@ impl Call for Inbound {
         let mut inbound = self;
         pipeline.node.runtime().spawn(Box::pin(async move {
             let served = session.serve(&mut inbound, &replies, &*runtime).await;
+            session.has_disconnected |= session.context.call.is_disconnected();
             if session.has_disconnected {
                 session.mark_waiters().await;
             }
@@ -410,13 +411,13 @@ impl Session {
             // The release has failed, so the lease's end must still be pushed.
             released_tokens.remove(token);
         }
-        let outcome @ Outcome { revision, .. } = outcome?;
+        let outcome @ Outcome { revision, last_revision, .. } = outcome?;
         let follow = |claim: &ClaimAnswer, is_known| {
             if subscriptions.add(
                 context,
                 &pipeline.admission.subscriptions,
                 claim,
-                revision,
+                last_revision,
                 is_known,
             ) {
                 new_claims.push((claim.request, revision));
@@ -441,10 +442,15 @@ impl Session {
         for (request, (_, revision)) in self.subscriptions.waiting() {
             mark((request, *revision));
         }
+        // Only the last request of each claim counts. Further marks could use up their quota.
+        let mut latest = BTreeMap::new();
         while !self.attempts.is_empty() {
             let (_, outcome) = self.attempts.next().await;
-            outcome.iter().flat_map(disconnects::waiters_in).for_each(mark);
+            for (request, revision) in outcome.iter().flat_map(disconnects::waiters_in) {
+                latest.entry(request).and_modify(|it| *it = revision.max(*it)).or_insert(revision);
+            }
         }
+        latest.into_iter().for_each(mark);
     }
 
     /// Handles this event and others that have arrived, up to [`ITEMS_PER_TURN`]. Returns the event

@@ -55,7 +55,11 @@ impl Replies {
     pub(super) fn push_all(&self, replies: Vec<pb::SessionResponse>) -> Result<(), Problem> {
         let bytes =
             replies.iter().map(|it| it.encoded_len() * BYTES_PER_WIRE_BYTE + OVERHEAD_BYTES);
-        let held = self.call.hold(bytes.sum())?;
+        let held = match self.call.hold(bytes.sum()) {
+            // The session must go on, because it needs each outcome to mark its waiting claims.
+            Err(_) if self.call.is_disconnected() => return Ok(()),
+            held => held?,
+        };
         // Sending fails only if the client is gone. The session detects that through `closed`.
         let _ = self.queue.send((replies.into_iter().map(Ok).collect(), Some(held)));
         Ok(())
