@@ -163,7 +163,7 @@ func (l *Lease) endWork(hasSucceeded bool) error {
 	}
 	loss := l.end(ctx, how)
 	if loss != nil && !errors.Is(loss, ErrLost) {
-		l.client.config.Logger.Warn("leasehold: the work has finished, but the lease release is not confirmed",
+		l.client.config.Logger.Warn("leasehold: the work has ended, but the lease release is not confirmed",
 			"resource", l.fencedAs, "token", l.token, "error", loss)
 		return nil
 	}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"math/rand/v2"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"example.com/leasehold/clients/go/internal/clock"
@@ -32,6 +33,8 @@ type call struct {
 	after *node
 	// mayRetry, if set, is called before each retry.
 	mayRetry func() bool
+	// lastFault, if set, receives each fault while the call runs.
+	lastFault *atomic.Pointer[Error]
 
 	// unsettled counts the attempts that have had an effect, or may still have one.
 	unsettled int
@@ -86,6 +89,9 @@ func run[T any](ctx context.Context, c *cluster, call *call) (*attempt[T], error
 		if err != nil {
 			return nil, err
 		}
+		if call.lastFault != nil {
+			call.lastFault.Store(r.faults.summary(call))
+		}
 		timer.Reset(min(next, time.Until(call.deadline)))
 	}
 }
@@ -110,7 +116,8 @@ type retrier[T any] struct {
 	// A poll gets no response while it waits, so the client cannot tell whether it has arrived. It therefore soon
 	// sends another to the next node.
 	mayBeSkipped bool
-	// unaccepted has the nodes that have refused the token in bearer, or have failed, since a node last accepted it.
+	// unaccepted has the nodes that have refused the token in bearer, or have failed, since its first refusal. It is
+	// emptied when a node accepts the token.
 	unaccepted []*node
 	bearer     string
 }
@@ -130,7 +137,7 @@ func (r *retrier[T]) isFinal(a *attempt[T]) bool {
 	if bearer := *r.cluster.credentials.bearer.Load(); bearer != r.bearer || hasWaited {
 		r.bearer, r.unaccepted = bearer, nil
 	}
-	if r.unaccepted = append(remove(r.unaccepted, n), n); failure.Reason == "NO_LEADER" {
+	if r.recordUnaccepted(n, failure.isUnauthenticated()); failure.Reason == "NO_LEADER" {
 		r.unaccepted = nil // A node checks the token before it looks for the leader.
 	}
 	return failure.isUnauthenticated() && r.cluster.hasOnly(r.unaccepted)
@@ -138,8 +145,15 @@ func (r *retrier[T]) isFinal(a *attempt[T]) bool {
 
 // recordSilence records that an attempt has no response yet. A healthy node would have refused a bad token at once.
 func (r *retrier[T]) recordSilence(n *node) {
-	if r.unaccepted = append(remove(r.unaccepted, n), n); n.isHealthy() {
+	if r.recordUnaccepted(n, false); n.isHealthy() {
 		r.unaccepted = nil
+	}
+}
+
+// recordUnaccepted ignores a failure before the first refusal, because that node may have recovered since.
+func (r *retrier[T]) recordUnaccepted(n *node, hasRefused bool) {
+	if hasRefused || len(r.unaccepted) > 0 {
+		r.unaccepted = append(remove(r.unaccepted, n), n)
 	}
 }
 

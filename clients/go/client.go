@@ -2,7 +2,9 @@ package leasehold
 
 import (
 	"context"
+	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"example.com/leasehold/clients/go/internal/clock"
@@ -111,7 +113,8 @@ type cancellation struct {
 	done chan struct{} // closed after the response, or after the request timeout
 	err  error
 	// hadEnded is true if the claim had definitely ended before this Cancel.
-	hadEnded bool
+	hadEnded  bool
+	lastFault atomic.Pointer[Error]
 }
 
 // cancel ends a waiting or held claim. After the request timeout it keeps retrying until the claim must have expired.
@@ -125,7 +128,7 @@ func (c *Client) cancel(request cancelRequest, ttl time.Duration, about ...any) 
 		}
 		defer c.cancels.leave()
 		cancel := call{
-			method: "Cancel", deadline: deadline, request: func() any { return request },
+			method: "Cancel", deadline: deadline, request: func() any { return request }, lastFault: &result.lastFault,
 		}
 		answer, err := run[cancelResponse](c.cluster.ctx, c.cluster, &cancel)
 		if err != nil && c.cluster.ctx.Err() != nil {
@@ -172,6 +175,9 @@ func (c *cancellation) wait(ctx context.Context) error {
 	case <-c.done:
 		return c.err
 	case <-ctx.Done():
+		if fault := c.lastFault.Load(); fault != nil {
+			return fmt.Errorf("leasehold: %w; last fault: %s", ctx.Err(), fault.Message)
+		}
 		return ctx.Err()
 	}
 }

@@ -19,6 +19,7 @@ import (
 	"path"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -347,6 +348,70 @@ func TestARefusedTokenEndsACallOnlyIfNoNodeAcceptsIt(t *testing.T) {
 			})
 		}
 	}
+}
+
+func TestAWaiterAndAnObserverOutlastAnOutageWhileOneNodeRefusesTheToken(t *testing.T) {
+	for _, outage := range []error{io.ErrUnexpectedEOF, &tls.CertificateVerificationError{Err: io.EOF}} {
+		inFakeTime(t, func(t *testing.T) {
+			// Every other period of 20 s is an outage, which also breaks the open calls.
+			const period = 20 * time.Second
+			began, refusals := time.Now(), new(atomic.Int64)
+			client := connectTo(t, leasehold.Config{}, func(node int, method string, r *http.Request) (*http.Response, error) {
+				switch at := time.Since(began) % (2 * period); {
+				case at >= period:
+					return nil, outage
+				case method == "Status":
+					return respond(node == 0)
+				case node == 0 && at < period/4:
+					refusals.Add(1)
+					return notAuthenticated(), nil
+				case method != "Acquire" && method != "Watch":
+					return respond(node == 0)
+				default:
+					select {
+					case <-time.After(period - at):
+					case <-r.Context().Done():
+					}
+					return nil, io.ErrUnexpectedEOF
+				}
+			})
+			ctx, cancel := context.WithTimeout(t.Context(), 40*period+period/2)
+			defer cancel()
+			var observer sync.WaitGroup
+			observer.Go(func() {
+				for _, err := range client.Observe(ctx, "a") {
+					if err != nil && !errors.Is(err, leasehold.ErrUnavailable) && ctx.Err() == nil {
+						t.Errorf("the observer has ended: %v", err)
+					}
+				}
+			})
+			_, err := client.Acquire(ctx, "a", leasehold.Options{Wait: leasehold.Forever})
+			if !errors.Is(err, context.DeadlineExceeded) || refusals.Load() < 2 {
+				t.Errorf("the waiter has ended after %d refusals: %v", refusals.Load(), err)
+			}
+			observer.Wait()
+		})
+	}
+}
+
+func TestAReleaseWhoseContextEndsNamesTheLastFault(t *testing.T) {
+	inFakeTime(t, func(t *testing.T) {
+		began := time.Now()
+		client := connectTo(t, leasehold.Config{}, func(node int, method string, _ *http.Request) (*http.Response, error) {
+			if method == "Cancel" && time.Since(began) < 3*time.Second {
+				return nil, io.ErrUnexpectedEOF
+			}
+			return respond(node == 0)
+		})
+		lease, err := client.Acquire(t.Context(), "a", leasehold.Options{})
+		must(t, err)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		err = lease.Release(ctx)
+		if !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), threeNodes[0]) {
+			t.Errorf("got %v", err)
+		}
+	})
 }
 
 func TestAStopNoticeOrLossOfOneLeaseAbandonsItsWholeSet(t *testing.T) {

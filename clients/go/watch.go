@@ -31,7 +31,8 @@ func (w *watcher) run(ctx context.Context) {
 		switch {
 		case ctx.Err() != nil:
 			return
-		case !fault.Is(ErrUnavailable):
+		// A bad certificate is a wrong setting at first. Later it is an outage, for example during a rotation.
+		case !fault.Is(ErrUnavailable) && (fault.Reason != "BAD_CERTIFICATE" || w.last == nil):
 			w.report(observation{err: fault})
 			return
 		case !time.Now().Before(w.deadline):
