@@ -174,6 +174,7 @@ BUGS = [
     Bug("close-is-loss", 15, 56, "must have 0 lines with 'lease lost'", "client.go", 'closed", byAbandon', 'closed", byLoss'),
     Bug("loss-names-no-node", 15, 57, "127.0.0", "explain.go", 'text += "; " + failure.Message', 'text += "; " + failure.Reason'),
     Bug("counts-no-failed-renewal", 15, 59, "the count of a renewal without a response", "explain.go", "s.FailedRenewals++", ""),
+    Bug("waits-silently", 15, 60, "the hint in the log", "cluster.go", "time.Since(c.warnedAt) > time.Minute", "false"),
     Bug("prints-secret", 16, 60, "the error shows a secret", "credentials.go", "!looksLikePath(f.path)", "false"),
     Bug("no-damping", SHARDS, 36, "before four ttls", "roster.go", " || r.damped[token]", ""),
     Bug("counts-failing-worker", SHARDS, 45, "to take over", "roster.go", " || m.isFailing && !own.isFailing", ""),

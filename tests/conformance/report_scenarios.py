@@ -208,6 +208,8 @@ def tls_errors_name_the_setting_and_no_error_shows_a_secret(testbed):
     testkit.run(testbed.binary, "certs", other_certs, "--client", "worker")
     ca, address, requests = certs / "ca.pem", testbed.cluster.addresses[0], []
     identity = {"CA": ca, "CERT": certs / "worker.pem", "KEY": certs / "worker.key"}
+    standby = testbed.start_driver(ENDPOINTS=address)
+    waiting = standby.start_acquire("allowed/a", wait=FOREVER)
     # A race decides whether a client sees the TLS alert or a reset. So try often, with and without the relay.
     # The clients with TLS try only once, because their retries need much CPU time.
     for variables, hint in [
@@ -239,3 +241,5 @@ def tls_errors_name_the_setting_and_no_error_shows_a_secret(testbed):
 
     for request, hint in requests:
         request.fails(naming=hint)
+    wait_for(lambda: "LEASEHOLD_CA" in standby.process.output(), "the hint in the log of a waiter")
+    expect(not waiting.answer, f"the waiter has ended with {waiting.answer}")

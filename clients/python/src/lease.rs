@@ -85,12 +85,17 @@ impl SharedGuard {
             Wait::UntilTimeout => Duration::MAX,
             Wait::WhileValid => guard.bound().remaining(&MachineClock.read()),
         };
+        let guard = self.guard.clone();
         async move {
-            let why = "the release got no response before the lease expired".into();
             let answer = timeout(remaining, answer).await;
             // A known loss takes precedence over a missing response.
             loss.map_or(Ok(()), Err)?;
-            answer.map_err(|_| Fault::OutcomeUnknown { why })?
+            answer.map_err(|_| {
+                let mut why = "the release got no response before the lease expired".to_owned();
+                let cause = guard.and_then(|guard| internal::expected_loss(&guard).cause);
+                why.extend(cause.map(|cause| format!("; {cause}")));
+                Fault::OutcomeUnknown { why }
+            })?
         }
     }
 }

@@ -185,7 +185,9 @@ impl Subscriber for Collector {
     }
 
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        metadata.is_event() && metadata.target().starts_with("leasehold_")
+        // `Servers::check` warns about an outage instead, with a diagnosis.
+        let is_replaced = metadata.target() == "leasehold_client::outage";
+        metadata.is_event() && metadata.target().starts_with("leasehold_") && !is_replaced
     }
 
     fn event(&self, event: &Event<'_>) {

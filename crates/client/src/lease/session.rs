@@ -12,6 +12,7 @@
 //! another node, and keeps using the current stream until the new one is open. Even then it listens
 //! on the old stream for late responses, and keeps it open until its waiting claims have moved.
 
+use std::fmt::Display;
 use std::future::ready;
 use std::ops::Range;
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use futures_util::FutureExt;
 use futures_util::future::select_all;
 use leasehold_api::Problem;
 use leasehold_clock::Reading;
-use leasehold_types::{AccessRefusal, Acquire, Fault};
+use leasehold_types::{AccessRefusal, Acquire, Address, Fault};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::config::CheckedConfig;
@@ -51,6 +52,8 @@ const IDLE: Duration = Duration::from_secs(3_600);
 /// Maximum number of old streams. The oldest are kept, because a slow cluster responds on them
 /// first.
 const OLD_STREAMS_MAX: usize = 4;
+/// The time between two warnings about one outage.
+const OUTAGE_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(crate) struct Request {
@@ -129,6 +132,9 @@ struct Session {
     connections: ConnectionManager,
     /// Earlier streams with unanswered attempts, oldest first.
     old_streams: Vec<OldStream>,
+    /// When to warn about the current outage. `None` if nothing has failed since the last definite
+    /// response.
+    outage_warning: Option<Moment>,
 }
 
 enum Event {
@@ -168,6 +174,7 @@ impl Session {
             is_closed: false,
             flushes: Vec::new(),
             old_streams: Vec::new(),
+            outage_warning: None,
             identity,
             monitor,
             config,
@@ -283,11 +290,13 @@ impl Session {
         let now = self.config.clock.read();
         self.monitor.record_awake(now);
         self.claims.tick(now);
-        if self.count_failed_renewals()
-            && let Some(Connection { address, .. }) = self.connections.current()
+        let has_fallen_silent = self.claims.is_stream_suspect() && !self.connections.needs_stream();
+        if (self.count_failed_renewals() || has_fallen_silent)
+            && let Some(address) = self.connections.current().map(|it| it.address.clone())
         {
-            self.monitor.record_error(address, &format_args!("no response from {address}"), now);
+            self.record_error(&address, &format_args!("no response from {address}"), now);
         }
+        self.outage_warning.take_if(|_| self.claims.is_empty());
         if self.claims.is_stream_suspect() {
             self.connections.leave(
                 &outcome_unknown("the node does not respond"),
@@ -344,6 +353,21 @@ impl Session {
             self.monitor.count_failed_renewals(count);
         }
         count > 0
+    }
+
+    /// Records an error that affects all claims. Warns about an outage that outlasts the request
+    /// timeout, because a waiting acquire may never return an error.
+    fn record_error(&mut self, address: &Address, error: &dyn Display, now: Reading) {
+        self.monitor.record_error(address, error, now);
+        let first = Moment::new(now, self.config.request_timeout);
+        if self.outage_warning.get_or_insert(first).has_come(&now) {
+            self.outage_warning = Some(Moment::new(now, OUTAGE_WARNING_INTERVAL));
+            tracing::warn!(
+                target: "leasehold_client::outage",
+                %address,
+                "the cluster is unavailable; retrying: {error}"
+            );
+        }
     }
 
     /// Closes all streams if the client has switched to a new cluster during a read or a dial.
@@ -407,13 +431,18 @@ impl Session {
     fn on_response(&mut self, attempt: u64, answer: Reply, now: Reading) {
         let (fault, error) = (answer.fault().cloned(), answer.error().cloned());
         self.claims.on_response(attempt, answer, now);
-        if self.count_failed_renewals()
+        let is_outage =
+            matches!(fault, Some(Fault::NoLeader { .. } | Fault::OutcomeUnknown { .. }));
+        if (self.count_failed_renewals() || is_outage)
             && let (Some(connection), Some(error)) = (self.connections.current(), error)
         {
-            self.monitor.record_error(&connection.address, &error, now);
+            self.record_error(&connection.address.clone(), &error, now);
         }
         match fault {
-            None => self.connections.on_definite_response(now),
+            None => {
+                self.outage_warning = None;
+                self.connections.on_definite_response(now);
+            }
             Some(
                 fault @ (Fault::ShuttingDown
                 | Fault::NodeRemoved { .. }
@@ -434,7 +463,7 @@ impl Session {
                 }
                 // While the stream works, an unreachable leader does not prevent renewals.
                 if self.connections.needs_stream() {
-                    self.monitor.record_error(&address, &problem, now);
+                    self.record_error(&address, &problem, now);
                 }
                 let denial = self.connections.on_dial_failed(&address, &problem, &self.claims, now);
                 if let Some(refusal) = denial {
@@ -475,7 +504,7 @@ impl Session {
         if let Some(connection) = self.connections.disconnect(fault, &self.claims, now) {
             self.claims.on_stream_lost(now);
             self.count_failed_renewals();
-            self.monitor.record_error(&connection.address, fault, now);
+            self.record_error(&connection.address, fault, now);
         }
     }
 }

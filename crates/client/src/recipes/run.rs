@@ -53,7 +53,8 @@ impl AcquireBuilder {
             _ => tracing::warn!(
                 resource = %lease.resource(),
                 token = %lease.token(),
-                "the work has finished, but the release of its lease is not confirmed"
+                cause = lease.lease().view.expected_loss().cause.as_deref(),
+                "the work has ended, but the release of its lease is not confirmed"
             ),
         }
         match stop_reason {

@@ -52,6 +52,28 @@ async fn a_lease_that_is_never_polled_logs_its_notice_and_its_loss_with_the_last
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_waiter_logs_an_outage_after_the_request_timeout_and_then_once_a_minute() {
+    for cause in ["no response", "no majority", "down"] {
+        let (cluster, client, clock) = in_memory();
+        cluster.inject_fault(1, |faults| match cause {
+            "no response" => faults.mute = true,
+            "no majority" => faults.cut_off = true,
+            _ => faults.down = true,
+        });
+        let began = clock.read();
+        let waiter = tokio::spawn(client.acquire("r").wait(Duration::MAX).into_future());
+        for minutes in 0..2 {
+            let warning = || log::lines("the cluster is unavailable").get(minutes).cloned();
+            let line = advance_clock_until("a warning", &clock, ms(50), warning).await;
+            assert!(line.starts_with("WARN") && line.contains(cause), "{line}");
+            let least = client.config().request_timeout + ms(60_000 * minutes as u64);
+            assert!(clock.read().holder_elapsed_since(&began) >= least, "{cause}");
+        }
+        waiter.abort();
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_cause_of_a_loss_omits_what_happened_before_the_last_confirmed_renewal() {
     let (cluster, client, clock) = in_memory();
     let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();

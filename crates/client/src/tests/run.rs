@@ -116,5 +116,6 @@ async fn finished_work_succeeds_even_if_its_release_is_not_confirmed() {
     });
     assert_eq!(within(run).await, Ok(7));
     assert!(!cluster.is_free("r"));
-    assert_eq!(log::lines("is not confirmed resource=r token=1").len(), 1);
+    let lines = log::lines("is not confirmed resource=r token=1");
+    assert!(matches!(&lines[..], [line] if line.contains("node:1")), "{lines:?}");
 }
