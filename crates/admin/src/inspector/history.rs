@@ -6,7 +6,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use leasehold_api::kind_from_wire;
+use leasehold_api::kind_from_response;
 use leasehold_api::pb::admin::v1::diagnostics_service_client::DiagnosticsServiceClient;
 use leasehold_api::pb::admin::v1::{self as pb, ClaimState, HistoryRequest, HistoryResponse};
 use leasehold_client::internal::unreadable;
@@ -383,7 +383,7 @@ fn explain_claim(
         explanation = sentence.trim_start().to_owned();
     }
     Ok(ClaimRecord {
-        kind: kind_from_wire(claim.kind, claim.slots)?.name(),
+        kind: kind_from_response(claim.kind, claim.slots)?.name(),
         state: match is_revoked && state != ClaimState::Held {
             true => "revoked".to_owned(),
             false => state.as_str_name().trim_start_matches("CLAIM_STATE_").to_lowercase(),

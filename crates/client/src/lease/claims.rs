@@ -159,19 +159,18 @@ impl Claims {
         }
     }
 
-    /// Handles a failed connection attempt. If access was denied, fails the claims that were never
+    /// Handles a failed connection attempt. After a refusal, fails the claims that were never
     /// sent. Other claims keep retrying, because another node may have different access rules.
     pub fn on_connect_failed(&mut self, problem: Problem, now: Reading) {
         self.advance_to(&now);
         match problem {
-            Problem::Access(refusal) => self.refuse_unsent(&refusal.into(), now),
             // Connecting sends no claim, so the request was definitely not applied. An earlier error
             // is kept, because a broken connection says less than a TLS alert, for example.
             Problem::Fault(Fault::OutcomeUnknown { why }) => {
                 self.unreachable.get_or_insert(Fault::Unreachable { why });
             }
             Problem::Fault(fault) => self.unreachable = Some(fault),
-            other => tracing::debug!(problem = %other, "an unexpected response on a new stream"),
+            refusal => self.refuse_unsent(&refusal.into(), now),
         }
     }
 

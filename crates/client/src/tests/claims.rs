@@ -412,14 +412,17 @@ fn a_renewal_is_retried_after_a_malformed_response() {
 }
 
 #[test]
-fn a_denied_connection_fails_only_the_claims_that_were_never_sent() {
-    let (mut harness, unsent) = (Harness::acquiring(0), ClaimKey(2));
-    let (_, sent) = harness.single_message_at(0);
-    harness.ask(unsent, 0);
+fn a_refused_connection_fails_only_the_claims_that_were_never_sent() {
     let denied = AccessRefusal::NotAuthenticated { why: "rotated".into() };
-    harness.claims.on_connect_failed(denied.clone().into(), harness.now);
-    assert_eq!(harness.claims.take_events()[0], (unsent, ClaimEvent::Failed(denied.into())));
-    assert_eq!(harness.next_message().1.1, sent);
+    let unknown = newer("NOVA", tonic::Code::FailedPrecondition, &[("applied", "no")]);
+    for refusal in [denied.into(), unknown] {
+        let (mut harness, unsent) = (Harness::acquiring(0), ClaimKey(2));
+        let (_, sent) = harness.single_message_at(0);
+        harness.ask(unsent, 0);
+        harness.claims.on_connect_failed(refusal.clone(), harness.now);
+        assert_eq!(harness.claims.take_events()[0], (unsent, ClaimEvent::Failed(refusal.into())));
+        assert_eq!(harness.next_message().1.1, sent);
+    }
 }
 
 #[test]
