@@ -68,9 +68,12 @@ class CancelScope:
         import asyncio
 
         is_only_request = _uncancel(self._task) <= self._earlier_requests
+        if error is None:
+            return None
+        # The notice has interrupted the work, even if another exception has replaced the cancellation.
+        loss = stopped.report_interruption()
+        _log.flush_loss()
         if is_only_request and isinstance(error, asyncio.CancelledError) and _is_for_notice(error):
-            loss = stopped.report_interruption()
-            _log.flush_loss()
             return loss
         return None
 

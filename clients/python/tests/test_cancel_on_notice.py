@@ -141,17 +141,23 @@ async def a_cancellation_during_the_cleanup_stays_a_cancellation(block, *_):
         await create_task(work())
 
 
+async def run_with_leases(resource, name):
+    """Runs a sequence, and returns the client's stats."""
+    client = AsyncClient(timeout=60)
+    blocks = [await client.acquire(f"{resource}/{at}", ttl=300, max_hold=0.001, cancel_on_notice=True) for at in range(2)]
+    assert [await lease.wait_notice() for lease in blocks] == [True, True]
+    await SEQUENCES[name](*blocks, LeaseLost)
+    assert blocks[0].state == "lost"
+    await client.close()
+    return client.stats()
+
+
 @pytest.mark.parametrize("kind", ["asyncio.timeout", "lease"])
 @pytest.mark.parametrize("name", SEQUENCES)
 def test_a_stop_notice_acts_like_the_deadline_of_asyncio_timeout(resource, name, kind):
     async def main():
         if kind == "lease":
-            client = AsyncClient(timeout=60)
-            blocks = [await client.acquire(f"{resource}/{at}", ttl=300, max_hold=0.001, cancel_on_notice=True) for at in range(2)]
-            assert [await lease.wait_notice() for lease in blocks] == [True, True]
-            await SEQUENCES[name](*blocks, LeaseLost)
-            assert blocks[0].state == "lost"
-            await client.close()
+            await run_with_leases(resource, name)
         else:
             await SEQUENCES[name](asyncio.timeout(0), asyncio.timeout(0), TimeoutError)
         # A leaked cancellation would arrive here.
@@ -159,6 +165,18 @@ def test_a_stop_notice_acts_like_the_deadline_of_asyncio_timeout(resource, name,
         assert current_task().cancelling() == 0
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize(
+    ("name", "losses"),
+    [
+        ("a_block_that_swallows_the_cancellation_ends_normally", 0),
+        ("an_error_of_the_cleanup_propagates", 1),
+        ("the_outer_of_two_cancelled_blocks_raises", 2),
+    ],
+)
+def test_each_block_that_fails_after_its_cancellation_counts_as_a_loss(resource, name, losses):
+    assert asyncio.run(run_with_leases(resource, name)).losses == losses
 
 
 def test_a_notice_at_any_step_of_the_exit_leaks_no_cancellation(resource):
