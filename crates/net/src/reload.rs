@@ -50,7 +50,7 @@ pub enum LoadError {
     /// The content is not valid.
     #[error("{} cannot be used", .path.display())]
     Invalid {
-        /// The path of the first file.
+        /// The invalid file, or the first one if the files do not fit together.
         path: PathBuf,
         /// The parse error.
         source: Box<dyn Error + Send + Sync>,
@@ -61,7 +61,8 @@ pub enum LoadError {
 }
 
 impl<T: Send + Sync + 'static> Reloadable<T> {
-    /// Reads the files, and parses them with `read`.
+    /// Reads the files, and parses them with `read`. Its error is reported for the first file,
+    /// unless it is a [`LoadError`].
     pub fn load<E>(
         files: Vec<PathBuf>,
         read: impl Fn(&[Vec<u8>]) -> Result<T, E> + Send + 'static,
@@ -81,7 +82,10 @@ impl<T: Send + Sync + 'static> Reloadable<T> {
     ) -> Result<Self, LoadError> {
         let make = move |files: &[PathBuf], contents: &[Vec<u8>]| {
             let path = files.first().cloned().unwrap_or_default();
-            read(contents).map_err(|why| LoadError::Invalid { path, source: why.into() })
+            read(contents).map_err(|why| match why.into().downcast() {
+                Ok(with_path) => *with_path,
+                Err(source) => LoadError::Invalid { path, source },
+            })
         };
         let contents = contents_of(&files)?;
         let (sender, newest) = watch::channel(Arc::new(make(&files, &contents)?));

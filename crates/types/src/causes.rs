@@ -11,8 +11,11 @@ pub fn with_causes(error: &dyn Error) -> String {
     let mut line = error.to_string().trim_end().to_string();
     let mut cause = error.source();
     while let Some(error) = cause {
-        line.push_str(": ");
-        line.push_str(error.to_string().trim_end());
+        // Some libraries print the source of an error as its own text.
+        let text = [": ", error.to_string().trim_end()].concat();
+        if !line.ends_with(&text) {
+            line.push_str(&text);
+        }
         cause = error.source();
     }
     line
@@ -33,5 +36,13 @@ mod tests {
     #[test]
     fn causes_are_printed_after_the_error() {
         assert_eq!(with_causes(&Outer(Inner)), "the log cannot be written: no space");
+    }
+
+    #[test]
+    fn a_cause_that_its_error_quotes_is_printed_once() {
+        #[derive(Debug, thiserror::Error)]
+        #[error("no connection: no space")]
+        struct Quoting(#[source] Inner);
+        assert_eq!(with_causes(&Quoting(Inner)), "no connection: no space");
     }
 }

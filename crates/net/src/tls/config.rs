@@ -134,15 +134,15 @@ pub fn load_tls<T: Send + Sync + 'static>(
     let (has_pair, has_ca) = (certificate.is_some(), ca.is_some());
     let files = [&certificate, &key, &ca].into_iter().flatten().cloned().collect();
     let read = move |contents: &[Vec<u8>]| {
-        let pair = has_pair.then(|| pair_from_pem(&contents[0], &contents[1])).transpose()?;
-        let trusted = contents.last().filter(|_| has_ca);
-        let trusted = trusted.map(|pem| certificates_from_pem(pem)).transpose()?;
+        let chain = parse(certificate.as_ref(), contents.first(), certificates_from_pem)?;
+        let pair = chain.zip(parse(key.as_ref(), contents.get(1), key_from_pem)?);
+        let trusted = parse(ca.as_ref(), contents.last(), certificates_from_pem)?;
         let certificates = CertificatesInUse {
             chain: certificate.clone().zip(pair.as_ref().map(|(chain, _)| chain.clone())),
             ca: ca.clone().zip(trusted.clone()),
         };
         let config = Arc::new(make(pair, trusted.map(roots).transpose()?)?);
-        Ok::<_, BadTls>(LoadedTls { config, certificates })
+        Ok::<_, Box<dyn std::error::Error + Send + Sync>>(LoadedTls { config, certificates })
     };
     Reloadable::load_guarded(files, read, move |old, new| {
         if has_pair {
@@ -153,9 +153,19 @@ pub fn load_tls<T: Send + Sync + 'static>(
     })
 }
 
-fn pair_from_pem(certificates: &[u8], key: &[u8]) -> Result<Pair, BadTls> {
-    let bad_key = |_| BadTls::Pem { what: "the private key" };
-    Ok((certificates_from_pem(certificates)?, PrivateKeyDer::from_pem_slice(key).map_err(bad_key)?))
+/// Parses a file if it is configured, and names it in the error.
+fn parse<T>(
+    path: Option<&PathBuf>,
+    content: Option<&Vec<u8>>,
+    from_pem: fn(&[u8]) -> Result<T, BadTls>,
+) -> Result<Option<T>, LoadError> {
+    let (Some(path), Some(content)) = (path, content) else { return Ok(None) };
+    let invalid = |why: BadTls| LoadError::Invalid { path: path.clone(), source: why.into() };
+    from_pem(content).map(Some).map_err(invalid)
+}
+
+fn key_from_pem(pem: &[u8]) -> Result<PrivateKeyDer<'static>, BadTls> {
+    PrivateKeyDer::from_pem_slice(pem).map_err(|_| BadTls::Pem { what: "the private key" })
 }
 
 /// The certificates in a PEM file.
@@ -178,6 +188,26 @@ fn roots(trusted: Vec<CertificateDer<'_>>) -> Result<RootCertStore, BadTls> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_error_names_the_file_that_is_not_in_pem_format() {
+        let directory = tempfile::tempdir().unwrap();
+        for invalid in ["worker.pem", "worker.key", "ca.pem"] {
+            let file = |name, label| {
+                let pem = format!("-----BEGIN {label}-----\nAAAA\n-----END {label}-----\n");
+                let path = directory.path().join(name);
+                std::fs::write(&path, if name == invalid { "text" } else { &pem }).unwrap();
+                Some(path)
+            };
+            let files = TlsFiles {
+                certificate: file("worker.pem", "CERTIFICATE"),
+                key: file("worker.key", "PRIVATE KEY"),
+                ca: file("ca.pem", "CERTIFICATE"),
+            };
+            let error = TlsClient::load(&files).unwrap_err().to_string();
+            assert!(error.contains(invalid), "{error}");
+        }
+    }
 
     #[test]
     fn loading_fails_if_only_the_certificate_or_only_the_key_is_configured() {

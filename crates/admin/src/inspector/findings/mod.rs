@@ -231,7 +231,7 @@ impl<'a> Checks<'a> {
             None if severity == Warning => format!("correct {option}"),
             None => format!(
                 "start or resume each server; its log says why it stopped. If it is running, check \
-                 {option} and the firewall"
+                 {option}, the TLS settings and the firewall"
             ),
         };
         let (_, causes) =
