@@ -34,7 +34,8 @@ func GrantFromEnv() (Grant, error) {
 	}
 	token, err := strconv.ParseUint(digits, 10, 64)
 	if err != nil || token == 0 {
-		return Grant{}, badField("LEASEHOLD_TOKEN", strconv.Quote(digits), "a fencing token"+advice)
+		// The value is not shown, because it may be a bearer token.
+		return Grant{}, badField("LEASEHOLD_TOKEN", "not a positive number", "a fencing token"+advice)
 	}
 	grant := Grant{
 		FencedAs: resource, Token: token,

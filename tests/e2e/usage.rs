@@ -50,7 +50,7 @@ fn bad_usage_exits_2_and_says_what_is_missing() {
         (&["acquire"], "<NAME>"),
         (&["acquire", "r", "--ttl", "soon"], "30s"),
         (&["renew", "r"], "--token"),
-        (&["renew", "r", "--token", "zero"], "zero"),
+        (&["renew", "r", "--token", "zero"], "a fencing token is a number"),
         (&["lock", "r"], "<CMD>"),
         (&["lock", "r", "--hold-at-least", "5m", "--wait", "1s", "true"], "leasehold once"),
         (&["lock", "r", "--hold-at-least", "5m", "--shared", "true"], "--shared"),
@@ -262,6 +262,26 @@ fn a_secret_that_is_given_instead_of_a_file_name_is_never_printed() {
             assert_eq!(run("UNUSED", &["get", "r", &flag, secret]), Some(78));
         }
         assert_eq!(run("UNUSED", &["store", &format!("--config={secret}")]), Some(78));
+    }
+}
+
+#[test]
+fn a_secret_in_an_address_or_in_place_of_a_fencing_token_is_never_printed() {
+    let expect_hidden = |variable: &str, value: &str, line: &str| {
+        for (help, status) in [(None, 2), (Some("--help"), 0)] {
+            let mut command = Command::new(binary());
+            command.env("LEASEHOLD_ENDPOINTS", "127.0.0.1:1").env(variable, value);
+            let output = command.args(line.split(' ').chain(help)).output().unwrap();
+            assert!(!(text(&output) + &stderr(&output)).contains("hunter2"), "{output:?}");
+            assert_eq!(code(&output), Some(status), "{line}: {output:?}");
+        }
+    };
+    expect_hidden("LEASEHOLD_TOKEN", "eyJ.hunter2.c2ln", "renew r");
+    for url in ["https://ann:hunter2@host:1", "postgresql://host/db?password=a@hunter2"] {
+        expect_hidden("LEASEHOLD_ENDPOINTS", url, "get r");
+        expect_hidden("LEASEHOLD_STORE", url, "data get r key");
+        expect_hidden("LEASEHOLD_STORE", url, "status");
+        expect_hidden("UNUSED", "", &format!("health {url}"));
     }
 }
 

@@ -81,9 +81,11 @@ impl Admin {
 
     /// Creates a channel that connects on first use.
     pub(crate) fn channel(&self, address: &str) -> Result<Channel, BadField> {
-        let bad = |_| BadField::new("address", format!("{address:?}"), "host:port");
-        let endpoint =
-            Endpoint::from_shared(format!("http://{}", strip_scheme(address))).map_err(bad)?;
+        // Later errors show the address, so it must not contain a password.
+        let endpoint = Endpoint::from_shared(format!("http://{}", strip_scheme(address))).ok();
+        let endpoint = endpoint
+            .filter(|_| !address.contains(['@', '=']))
+            .ok_or_else(|| BadField::new("address", Address::quote(address), "host:port"))?;
         Ok(self.config.connector.connect_lazily(endpoint))
     }
 

@@ -18,7 +18,7 @@ pub(crate) struct Common {
 
     /// Addresses of one or more lease nodes; the client finds the leader from any of them
     #[arg(long, global = true, env = "LEASEHOLD_ENDPOINTS", value_name = "HOST:PORT,...")]
-    #[arg(value_delimiter = ',', value_parser = trimmed)]
+    #[arg(value_delimiter = ',', value_parser = trimmed, hide_env_values = true)]
     pub(crate) endpoints: Vec<String>,
 
     /// Id of the lease cluster, as `status` shows it; nodes and stores of other clusters are
@@ -29,7 +29,7 @@ pub(crate) struct Common {
 
     /// Address of the store, or of several stores with the same database
     #[arg(long, global = true, env = "LEASEHOLD_STORE", value_name = "HOST:PORT,...")]
-    #[arg(value_delimiter = ',', value_parser = trimmed)]
+    #[arg(value_delimiter = ',', value_parser = trimmed, hide_env_values = true)]
     pub(crate) store: Vec<String>,
 
     /// Output format: text, json (one object per line) or csv (only bench)

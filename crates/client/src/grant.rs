@@ -32,7 +32,8 @@ impl Grant {
         let remedy = "a value; run this program under `leasehold lock`";
         let resource = required_env_var("LEASEHOLD_RESOURCE", remedy)?;
         let text = required_env_var("LEASEHOLD_TOKEN", remedy)?;
-        let bad = || BadField::new("LEASEHOLD_TOKEN", format!("{text:?}"), "a number, 1 or more");
+        // The value is not shown, because it may be a bearer token.
+        let bad = || BadField::new("LEASEHOLD_TOKEN", "***", "a fencing token: a number from 1");
         // If `LEASEHOLD_FENCED_AS` is for another resource, it comes from an outer `leasehold
         // lock`.
         let is_own = |name: &String| resource_of_slot(name).unwrap_or(name) == resource;

@@ -46,13 +46,14 @@ impl Address {
         }
     }
 
-    /// Quotes an invalid address for an error. Hides everything before an `@`, because a URL can
-    /// have a password there.
+    /// Quotes an invalid address for an error. Hides everything before an `@` and after an `=`,
+    /// because a URL or a connection string can have a password there.
     pub fn quote(text: &str) -> String {
-        match text.rsplit_once('@') {
-            Some((_, rest)) => format!("{:?}", format!("***@{rest}")),
-            None => format!("{text:?}"),
-        }
+        let start = text.rfind('@').unwrap_or(0);
+        let end = text.find('=').map_or(text.len(), |at| at + 1);
+        let stars = |is_cut| if is_cut { "***" } else { "" };
+        let shown = text.get(start..end).unwrap_or_default();
+        format!("{:?}", [stars(start > 0), shown, stars(end < text.len())].concat())
     }
 
     /// The address as text.

@@ -15,6 +15,7 @@ pub(super) struct LeaseArgs {
     #[arg(
         long,
         env = "LEASEHOLD_TOKEN",
+        hide_env_values = true,
         allow_negative_numbers = true,
         required_unless_present = "request_id"
     )]

@@ -36,7 +36,7 @@ mod store;
 mod ui;
 mod watch;
 
-use clap::error::ErrorKind;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, Parser, Subcommand};
 use futures_util::FutureExt;
 use leasehold_host::{LogConfig, LogFormat};
@@ -122,9 +122,22 @@ impl Cli {
                 let message = format!("no command was given\n\n{}", root.render_help());
                 clap::Error::raw(error.kind(), message).exit()
             }
-            _ => error.exit(),
+            _ => hide_invalid_token(error).exit(),
         })
     }
+}
+
+/// Hides a `--token` that is no number, because users mistake that option for the bearer token.
+fn hide_invalid_token(mut error: clap::Error) -> clap::Error {
+    let text = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
+    if text(ContextKind::InvalidArg).starts_with("--token ")
+        && text(ContextKind::InvalidValue).contains(char::is_alphabetic)
+    {
+        let tip = "a fencing token is a number; for a bearer token, use --bearer-file";
+        error.insert(ContextKind::InvalidValue, ContextValue::String("***".into()));
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    }
+    error
 }
 
 pub(crate) fn run(Cli { common, command }: &Cli) -> Result<Exit, Failure> {
