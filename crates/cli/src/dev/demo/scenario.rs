@@ -103,8 +103,7 @@ impl Scenario {
         let asked = Instant::now();
         self.acquire_as_a().await?;
         self.pause_a_after_check().await?;
-        self.show(Participant::B, "wants the lease too, and waits in the queue")?;
-        self.b.send(Instruction::Acquire).await?;
+        self.claim_as_b().await?;
         self.wait_for_grant_to_b(asked).await?;
         expect("B's write", self.b.ask(write("100, by B")).await?, Report::Written)?;
         self.show(Participant::B, "writes \"100, by B\" to the file")?;
@@ -127,10 +126,7 @@ impl Scenario {
         let old = self.acquire_as_a().await?;
         self.write_to_store(Participant::A, "50, by A", old).await?;
         self.pause_a_after_check().await?;
-        self.b.send(Instruction::Acquire).await?;
-        let queue = async || self.client.get(RESOURCE).await.ok().filter(|it| it.queue_length > 0);
-        observe("B in the queue", queue).await?;
-        self.show(Participant::B, "waits in the queue")?;
+        self.claim_as_b().await?;
         let killed = self.kill_leader().await?;
         let new = self.wait_for_grant_to_b(asked).await?;
         self.write_to_store(Participant::B, "100, by B", new).await?;
@@ -180,6 +176,19 @@ impl Scenario {
             Participant::Trouble,
             "A is stopped (SIGSTOP), as if its machine had been suspended",
         )
+    }
+
+    /// Waits until the cluster has B's claim. On a busy machine, A's lease can expire first, so that
+    /// B is never seen in the queue.
+    async fn claim_as_b(&mut self) -> Result<(), Failure> {
+        self.b.send(Instruction::Acquire).await?;
+        let is_queued = observe("B's claim", async || {
+            let status = self.client.get(RESOURCE).await.ok()?;
+            let is_granted = status.lease.is_some_and(|it| it.holder.as_str() == self.b.child.name);
+            (is_granted || status.queue_length > 0).then_some(!is_granted)
+        });
+        let waits = if is_queued.await? { ", and waits in the queue" } else { "" };
+        self.show(Participant::B, &format!("wants the lease too{waits}"))
     }
 
     /// Checks that B gets a larger token, and not before A's lease has expired.
