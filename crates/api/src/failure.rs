@@ -180,6 +180,11 @@ impl From<&Status> for Problem {
             None if could_not_connect(status) => {
                 Fault::Unreachable { why: status_text(status) }.into()
             }
+            None if status.code() == Code::Unimplemented && status.message().is_empty() => {
+                let why = "the server does not know this call; check that the address is right for \
+                           this client: the client port of a node, or a store";
+                Fault::OutcomeUnknown { why: why.into() }.into()
+            }
             None => {
                 let why = format!("{:?}: {}", status.code(), status_text(status));
                 Fault::OutcomeUnknown { why }.into()
