@@ -44,7 +44,7 @@ class Client(BaseClient):
         Durations are seconds or a timedelta, of at most 24 hours. An exception during the wait, such as
         KeyboardInterrupt, cancels the claim. For an election, pass `wait=math.inf` and the address as `note`.
 
-        During an outage, a wait that outlasts the client's `timeout` logs the cause to "leasehold_client", as a
+        If an outage outlasts the client's `timeout`, the client logs the last error to "leasehold_client", as a
         warning and at most once a minute.
 
         Args:

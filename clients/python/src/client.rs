@@ -116,12 +116,12 @@ impl Client {
 
     fn acquire(&self, resource: &str, request: Request) -> PyResult<Call> {
         let acquire = request.apply(self.0.get()?.client.acquire(resource));
-        self.claim(&request, async move { Ok(vec![acquire.await?]) })
+        self.claim(async move { Ok(vec![acquire.await?]) })
     }
 
     fn acquire_all(&self, resources: Vec<String>, request: Request) -> PyResult<Call> {
         let acquire = request.apply(self.0.get()?.client.acquire_all(resources));
-        self.claim(&request, async move { Ok(acquire.await?.into_iter().collect()) })
+        self.claim(async move { Ok(acquire.await?.into_iter().collect()) })
     }
 
     fn shards(&self, request: ShardsRequest) -> PyResult<Shards> {
@@ -179,18 +179,16 @@ impl Client {
 impl Client {
     fn claim(
         &self,
-        request: &Request,
         guards: impl Future<Output = Result<Vec<LeaseGuard>, Error>> + Send + 'static,
     ) -> PyResult<Call> {
         let shared = self.flush_at_exit()?;
-        let leases = async move {
+        Ok(Call::new(async move {
             let lease = |guard| Lease::new(guard, Arc::clone(&shared));
             match Arc::clone(&shared.servers).explain(guards).await {
                 Ok(guards) => Ok(guards.into_iter().map(lease).collect::<Vec<_>>()),
                 Err(failure) => Err(mention_own_lease(&shared.client, failure).await),
             }
-        };
-        Ok(if request.wait == 0.0 { Call::new(leases) } else { self.servers()?.long_call(leases) })
+        }))
     }
 
     fn flush_at_exit(&self) -> PyResult<Arc<Shared>> {

@@ -185,9 +185,7 @@ impl Subscriber for Collector {
     }
 
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        // `Servers::check` warns about an outage instead, with a diagnosis.
-        let is_replaced = metadata.target() == "leasehold_client::outage";
-        metadata.is_event() && metadata.target().starts_with("leasehold_") && !is_replaced
+        metadata.is_event() && metadata.target().starts_with("leasehold_")
     }
 
     fn event(&self, event: &Event<'_>) {

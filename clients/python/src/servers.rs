@@ -6,18 +6,16 @@ use std::time::Duration;
 use leasehold_admin::{Admin, Inspector, ServerKind};
 use leasehold_client::types::Fault;
 use leasehold_client::{ClientConfig, Error};
-use parking_lot::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::sync::Mutex;
+use tokio::time::Instant;
 
-use crate::call::{Call, as_task};
+use crate::call::as_task;
 use crate::error::Failure;
 
 /// The longest wait for a status. It is short, because it delays an error.
 const STATUS_TIMEOUT_MAX: Duration = Duration::from_secs(2);
 /// The calls that fail within this time share one diagnosis.
 const DIAGNOSIS_TTL: Duration = Duration::from_secs(1);
-/// The interval between outage checks while calls are waiting.
-const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The servers of one client.
 pub(crate) struct Servers {
@@ -25,8 +23,7 @@ pub(crate) struct Servers {
     inspector: Inspector,
     pub(crate) timeout: Duration,
     /// When the latest diagnosis ended, and its result. Locked during a diagnosis.
-    latest: tokio::sync::Mutex<Option<(Instant, Option<String>)>>,
-    next_check: Mutex<Instant>,
+    latest: Mutex<Option<(Instant, Option<String>)>>,
 }
 
 impl Servers {
@@ -39,8 +36,7 @@ impl Servers {
             addresses: config.endpoints.clone(),
             inspector: Admin::new(own).inspector(&stores, |_| Vec::new()),
             timeout: config.request_timeout,
-            latest: tokio::sync::Mutex::default(),
-            next_check: Mutex::new(Instant::now()),
+            latest: Mutex::default(),
         })
     }
 
@@ -65,45 +61,6 @@ impl Servers {
             None => format!("{fault} (at {})", self.addresses.join(", ")),
         };
         Err(Failure { message, ..fault.into() })
-    }
-
-    /// A call that keeps waiting during an outage. It logs a warning after the request timeout.
-    pub(crate) fn long_call<T>(
-        self: Arc<Self>,
-        future: impl Future<Output = Result<T, Failure>> + Send + 'static,
-    ) -> Call
-    where
-        T: for<'py> pyo3::IntoPyObject<'py> + Send + 'static,
-    {
-        Call::new(async move {
-            tokio::select! {
-                biased;
-                result = future => result,
-                never = self.check() => match never {},
-            }
-        })
-    }
-
-    /// Periodically warns about an outage, starting after the request timeout.
-    pub(crate) async fn check(self: Arc<Self>) -> std::convert::Infallible {
-        loop {
-            sleep(self.timeout.max(DIAGNOSIS_TTL)).await;
-            if self.begin_check()
-                && let Some(problem) = self.diagnose().await
-            {
-                tracing::warn!(target: "leasehold_client", "{problem}; still trying");
-            }
-        }
-    }
-
-    /// Returns whether an outage check is due. Returns true to only one of the waiting calls.
-    fn begin_check(&self) -> bool {
-        let (mut next, now) = (self.next_check.lock(), Instant::now());
-        let is_due = *next <= now;
-        if is_due {
-            *next = now + CHECK_INTERVAL;
-        }
-        is_due
     }
 
     /// Describes the outage and its remedy. `None` if a server is healthy.

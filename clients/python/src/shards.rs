@@ -3,14 +3,12 @@
 //! A granted shard stays here until its own thread or task takes it. So an interrupt between the
 //! grant and the start of the work cannot leave a shard behind.
 
-use std::convert::Infallible;
 use std::mem;
 use std::sync::Arc;
 
 use leasehold_client::{self as library, Error};
 use parking_lot::Mutex;
 use pyo3::prelude::*;
-use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::call::{Call, duration};
@@ -39,8 +37,6 @@ struct Worker {
     shared: Arc<Shared>,
     /// The shards whose work has not started. Only threads with the GIL lock it.
     granted: Mutex<Vec<library::Shard>>,
-    /// Logs the cause of an outage, until the worker leaves.
-    check: Mutex<JoinSet<Infallible>>,
 }
 
 impl Shards {
@@ -59,9 +55,7 @@ impl Shards {
         }
         let _entered = Process::current()?.runtime.enter();
         let shards = builder.start().map_err(to_python)?;
-        let mut check = JoinSet::new();
-        check.spawn(Arc::clone(&shared.servers).check());
-        let worker = Worker { shards, shared, granted: Mutex::default(), check: check.into() };
+        let worker = Worker { shards, shared, granted: Mutex::default() };
         Ok(Self(Local::new(Arc::new(worker))))
     }
 }
@@ -100,7 +94,6 @@ impl Shards {
                 unused.finish();
             });
         }
-        worker.check.lock().abort_all();
         Ok(Call::new(async move { worker.shards.leave().await.map_err(Failure::from) }))
     }
 }

@@ -143,8 +143,8 @@ def test_a_connection_error_lists_each_failed_address_with_its_cause(cluster, cl
 def test_an_acquire_without_a_timeout_logs_why_the_cluster_is_unavailable(start):
     dead = f"127.0.0.1:{free_port()}"
     program = start(f"Client('{dead}', timeout=1).acquire(resource, wait=math.inf)")
-    wait_for(lambda: "still trying" in program.output(), "a warning", program, timeout=30)
-    assert f"no lease node responds: connection refused ({dead})" in program.output()
+    wait_for(lambda: "the cluster is unavailable" in program.output(), "a warning", program, timeout=30)
+    assert dead in program.output() and "refused" in program.output()
 
 
 def test_waiting_calls_log_one_warning_per_client_and_only_during_an_outage(cluster, client, resource, caplog):
@@ -158,6 +158,5 @@ def test_waiting_calls_log_one_warning_per_client_and_only_during_an_outage(clus
 
     with client.acquire(resource):
         asyncio.run(asyncio.wait_for(main(), 30))
-    # Ignore "no answer" warnings about the nodes, because a busy machine can delay their status.
-    [warning] = [message for message in caplog.messages if cluster.store in message or "no answer" not in message]
-    assert f"not a lease node ({cluster.store})" in warning
+    [warning] = caplog.messages
+    assert cluster.store in warning and "does not know this call" in warning

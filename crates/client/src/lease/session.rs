@@ -362,11 +362,7 @@ impl Session {
         let first = Moment::new(now, self.config.request_timeout);
         if self.outage_warning.get_or_insert(first).has_come(&now) {
             self.outage_warning = Some(Moment::new(now, OUTAGE_WARNING_INTERVAL));
-            tracing::warn!(
-                target: "leasehold_client::outage",
-                %address,
-                "the cluster is unavailable; retrying: {error}"
-            );
+            tracing::warn!(%address, "the cluster is unavailable; retrying: {error}");
         }
     }
 
