@@ -73,14 +73,12 @@ var events = []struct {
 
 // This test runs alone, because the whole process has one clock.
 func TestALeaseKeepsItsContractInEverySequenceOfEvents(t *testing.T) {
-	clock.SetPortable(true)
-	defer clock.SetPortable(false)
 	first, _ := strconv.ParseUint(os.Getenv("PROPTEST_RNG_SEED"), 10, 64)
 	count, _ := strconv.ParseUint(os.Getenv("PROPTEST_CASES"), 10, 64)
 	count = cmp.Or(count, defaultSequences)
 	reached, bearerFile := map[string]int{}, filepath.Join(t.TempDir(), "token")
 	for i := range count {
-		synctest.Test(t, func(t *testing.T) { runSequence(t, first+i, reached, bearerFile) })
+		inFakeTime(t, func(t *testing.T) { runSequence(t, first+i, reached, bearerFile) })
 	}
 	for _, state := range importantStates {
 		t.Logf("%6d times: %s", reached[state], state)

@@ -17,6 +17,7 @@ import (
 	"math/rand/v2"
 	"net/http"
 	"path"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -42,6 +43,8 @@ func (s script) RoundTrip(request *http.Request) (*http.Response, error) {
 func inFakeTime(t *testing.T, test func(*testing.T)) {
 	clock.SetPortable(true)
 	defer clock.SetPortable(false)
+	// With parallel goroutines, synctest sometimes crashes the race detector (https://go.dev/issue/78156).
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
 	synctest.Test(t, test)
 }
 
