@@ -214,10 +214,14 @@ func (r *retrier[T]) onFault(ctx context.Context, n *node, fault *Error) (time.D
 			return 0, err
 		}
 	}
+	r.warnAboutLongOutage()
+	return backoff(r.faults.count, fault), nil
+}
+
+func (r *retrier[T]) warnAboutLongOutage() {
 	if time.Since(r.faults.since) > r.cluster.timeout {
 		r.cluster.warn(r.faults.summary(r.call))
 	}
-	return backoff(r.faults.count, fault), nil
 }
 
 func (r *retrier[T]) onTimer(ctx context.Context) (time.Duration, error) {
@@ -225,7 +229,15 @@ func (r *retrier[T]) onTimer(ctx context.Context) (time.Duration, error) {
 	switch quiet := link.quietFor(); {
 	case r.timeout == 0:
 	case r.interval > 0 && !isOver:
-		r.faults, r.mayBeSkipped = faults{}, false // No response is expected while the claim is queued.
+		// A poll gets no response while its claim is queued, so only the node's Status can show an outage.
+		if link.node.isSilent() {
+			r.cluster.surveySoon()
+			r.faults.add(link.node, link.node.silence(waited))
+			r.warnAboutLongOutage()
+		} else {
+			r.faults = faults{}
+		}
+		r.mayBeSkipped = false
 		r.recordSilence(link.node)
 	case quiet < r.timeout && waited < min(hedgeMax, r.cluster.timeout/3) && !isOver:
 		// The node answers other calls, so it is only busy. Another attempt would add to its load.

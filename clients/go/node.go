@@ -211,6 +211,7 @@ func (l *link) post(parent context.Context, method, clusterID string, limit time
 	}
 	if failure != nil && ctx.Err() == context.DeadlineExceeded {
 		l.timedOut(limit)
+		l.node.cluster.surveySoon()
 		failure = l.node.silence(limit)
 	}
 	l.finished(failure == nil || !failure.isFault())

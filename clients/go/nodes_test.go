@@ -460,3 +460,45 @@ func TestAStopNoticeOrLossOfOneLeaseAbandonsItsWholeSet(t *testing.T) {
 		})
 	}
 }
+
+func TestAWaiterWarnsOnlyAboutAnOutageThatOutlastsTheTimeout(t *testing.T) {
+	for fault, wantsWarning := range map[string]bool{"silence": true, "one hung node": false, "a proxy restart": false} {
+		inFakeTime(t, func(t *testing.T) {
+			const faultAt, restartTime = 25 * time.Second, 1500 * time.Millisecond
+			began, logged := time.Now(), new(syncBuffer)
+			config := leasehold.Config{Timeout: 10 * time.Second, Logger: slog.New(slog.NewTextHandler(logged, nil))}
+			client := connectTo(t, config, func(node int, method string, r *http.Request) (*http.Response, error) {
+				if since := time.Since(began) - faultAt; fault == "a proxy restart" && since >= 0 && since < restartTime {
+					return nil, io.ErrUnexpectedEOF
+				}
+				limit := time.Duration(0)
+				if method == "Acquire" {
+					limit, _ = time.ParseDuration(r.Header.Get("Connect-Timeout-Ms") + "ms")
+				}
+				if left := faultAt - time.Since(began); fault == "a proxy restart" && left > 0 && left <= limit {
+					time.Sleep(left)
+					return nil, io.ErrUnexpectedEOF
+				}
+				select {
+				case <-time.After(limit):
+				case <-r.Context().Done():
+				}
+				isHung := fault == "silence" || fault == "one hung node" && node == 1
+				switch {
+				case isHung && time.Since(began) >= faultAt && method != "Cancel":
+					<-r.Context().Done()
+					return nil, r.Context().Err()
+				case method == "Acquire":
+					return jsonResponse(http.StatusGatewayTimeout, object{"code": "deadline_exceeded"}), nil
+				}
+				return respond(node == 0)
+			})
+			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+			defer cancel()
+			_, err := client.Acquire(ctx, "a", leasehold.Options{Wait: leasehold.Forever})
+			if !errors.Is(err, context.DeadlineExceeded) || logged.contains("the cluster is unavailable") != wantsWarning {
+				t.Errorf("%s: a warning is expected: %t; the waiter has ended with %v", fault, wantsWarning, err)
+			}
+		})
+	}
+}

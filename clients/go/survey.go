@@ -110,7 +110,19 @@ func (c *cluster) ask(name *name, n *node) {
 func (n *node) isHealthy() bool {
 	n.cluster.mu.Lock()
 	defer n.cluster.mu.Unlock()
-	return n.status.failure == nil && (n.askedAt.IsZero() || time.Since(n.askedAt) < surveyGapMin)
+	return n.status.failure == nil && !n.isOverdue()
+}
+
+// isSilent reports whether the latest Status call to the node has failed slowly, or a later one is overdue.
+func (n *node) isSilent() bool {
+	n.cluster.mu.Lock()
+	defer n.cluster.mu.Unlock()
+	return n.status.isSilent || n.isOverdue()
+}
+
+// isOverdue reports whether a Status call still lacks its response after surveyGapMin. The caller holds cluster.mu.
+func (n *node) isOverdue() bool {
+	return !n.askedAt.IsZero() && time.Since(n.askedAt) >= surveyGapMin
 }
 
 // status makes one Status call. For a store, ClusterID is the id of its database.

@@ -175,6 +175,7 @@ BUGS = [
     Bug("loss-names-no-node", 15, 57, "127.0.0", "explain.go", 'text += "; " + failure.Message', 'text += "; " + failure.Reason'),
     Bug("counts-no-failed-renewal", 15, 59, "the count of a renewal without a response", "explain.go", "s.FailedRenewals++", ""),
     Bug("waits-silently", 15, 60, "the hint in the log", "cluster.go", "time.Since(c.warnedAt) > time.Minute", "false"),
+    Bug("takes-silence-for-a-wait", 15, 61, "a warning with the node's address", "call.go", "link.node.isSilent()", "false"),
     Bug("prints-secret", 16, 60, "the error shows a secret", "credentials.go", "!looksLikePath(f.path)", "false"),
     Bug("no-damping", SHARDS, 36, "before four ttls", "roster.go", " || r.damped[token]", ""),
     Bug("counts-failing-worker", SHARDS, 45, "to take over", "roster.go", " || m.isFailing && !own.isFailing", ""),

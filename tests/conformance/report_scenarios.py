@@ -6,7 +6,7 @@ import signal
 import time
 
 import testkit
-from cluster import wait_for
+from cluster import WAIT_TIMEOUT, wait_for
 from driver import FOREVER, HOUR, TTL, environment, expect
 from group import Group
 from relay import CONTROL, REQUESTS, RESPONSES
@@ -14,6 +14,8 @@ from scenarios import acquire_with_held_response, request_id_in, scenario, wait_
 
 NOTICE, LOSS = "stop notice", "lease lost"
 LEVELS = {NOTICE: "warn", LOSS: "error"}
+# The default of each library, in milliseconds.
+REQUEST_TIMEOUT = 10_000
 MILLISECONDS = {"ms": 1, "h": HOUR, "m": 60_000, "s": 1_000}
 JWT = "eyJhbGciOiJIUzI1NiJ9.eyJzdWIiOiJjb25mb3JtYW5jZSJ9.dBjftJeZ4CVP-mB92K27uhbUJU1p1r_wW1gFWFOEjXk"
 
@@ -243,3 +245,20 @@ def tls_errors_name_the_setting_and_no_error_shows_a_secret(testbed):
         request.fails(naming=hint)
     wait_for(lambda: "LEASEHOLD_CA" in standby.process.output(), "the hint in the log of a waiter")
     expect(not waiting.answer, f"the waiter has ended with {waiting.answer}")
+
+
+@scenario(61)
+def a_waiter_warns_about_a_silent_network_but_not_about_a_long_wait(testbed):
+    driver, address = testbed.start_driver(), testbed.cluster.relays[0].address
+    held, request = wait_behind_rival(testbed, driver, "standby", TTL)
+
+    def warnings():
+        return [line for line in driver.process.output().splitlines() if "warn" in line.lower() and address in line]
+
+    testbed.wait_for_ttl(REQUEST_TIMEOUT + 1_000)
+    expect(not warnings(), f"there was no outage: {warnings()}")
+    testbed.hold(REQUESTS, RESPONSES, CONTROL)
+    wait_for(warnings, "a warning with the node's address", 2 * WAIT_TIMEOUT)
+    testbed.reset()
+    testbed.cluster.release(held)
+    testbed.stays_held(0, request.lease())
