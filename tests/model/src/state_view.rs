@@ -62,7 +62,7 @@ pub(crate) struct EndedRequest {
 pub(crate) struct StateView {
     pub(crate) now: u64,
     pub(crate) next_token: u64,
-    /// The live claims, in creation order.
+    /// The live claims, in the order in which they joined the queue or were granted.
     pub(crate) claims: Vec<ClaimView>,
     /// The remembered request ids, in the order in which they ended.
     pub(crate) ended: Vec<EndedRequest>,
@@ -102,8 +102,9 @@ impl StateView {
         let claims = (0..reader.number()).map(|_| reader.claim()).collect();
         let start = reader.at;
         let ended = (0..reader.number()).map(|_| reader.ended()).collect();
-        assert_eq!(reader.at, snapshot.len(), "a snapshot ends with the remembered ids");
         let ended_bytes = start..reader.at;
+        assert_eq!(reader.number(), 0, "the model revokes no lease");
+        assert_eq!(reader.at, snapshot.len(), "a snapshot ends with the revoked tokens");
         Self { now, next_token, claims, ended, next_token_bytes, ended_bytes }
     }
 }
@@ -162,6 +163,7 @@ impl<'a> SnapshotReader<'a> {
         let phase = match self.byte() {
             1 => {
                 let [since, wait, _last_contact] = std::array::from_fn(|_| self.number());
+                assert_eq!(self.byte(), 0, "the model marks no claim as disconnected");
                 ClaimPhase::Waiting { until: since + wait }
             }
             2 => {
