@@ -7,15 +7,13 @@ import time
 
 import testkit
 from cluster import WAIT_TIMEOUT, wait_for
-from driver import FOREVER, HOUR, TTL, environment, expect
+from driver import FOREVER, HOUR, REQUEST_TIMEOUT, TTL, environment, expect
 from group import Group
 from relay import CONTROL, REQUESTS, RESPONSES
 from scenarios import acquire_with_held_response, request_id_in, scenario, wait_behind_rival
 
 NOTICE, LOSS = "stop notice", "lease lost"
 LEVELS = {NOTICE: "warn", LOSS: "error"}
-# The default of each library, in milliseconds.
-REQUEST_TIMEOUT = 10_000
 MILLISECONDS = {"ms": 1, "h": HOUR, "m": 60_000, "s": 1_000}
 JWT = "eyJhbGciOiJIUzI1NiJ9.eyJzdWIiOiJjb25mb3JtYW5jZSJ9.dBjftJeZ4CVP-mB92K27uhbUJU1p1r_wW1gFWFOEjXk"
 
@@ -255,7 +253,7 @@ def a_waiter_warns_about_a_silent_network_but_not_about_a_long_wait(testbed):
     def warnings():
         return [line for line in driver.process.output().splitlines() if "warn" in line.lower() and address in line]
 
-    testbed.wait_for_ttl(REQUEST_TIMEOUT + 1_000)
+    testbed.wait_for_ttl((REQUEST_TIMEOUT + 1) * 1000)
     expect(not warnings(), f"there was no outage: {warnings()}")
     testbed.hold(REQUESTS, RESPONSES, CONTROL)
     wait_for(warnings, "a warning with the node's address", 2 * WAIT_TIMEOUT)
