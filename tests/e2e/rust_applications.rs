@@ -71,6 +71,14 @@ async fn each_kind_of_lease_can_be_taken_over_and_revoked() {
         assert_eq!(rival.fenced_as(), lease.fenced_as());
         assert!(matches!(store.fenced(&lease).get("k").await, Err(Error::Lost(_))));
     }
+    let shard = async || client.acquire("shards").slots(4).await.unwrap();
+    let (free, kept, taken) = (shard().await, shard().await, shard().await);
+    free.release().await.unwrap();
+    let rival = cluster.take_over("shards#2").await;
+    assert_eq!((rival.fenced_as(), client.get("shards").await.unwrap().holders), ("shards#2", 2));
+    cluster.revoke("shards#1").await;
+    assert!(client.get("shards#1").await.unwrap().lease.unwrap().is_revoked);
+    assert!(kept.release().await.is_ok() && taken.release().await.is_err());
     let lease = client.acquire("revoked").ttl(Duration::from_secs(9)).await.unwrap();
     cluster.revoke("revoked").await;
     expect_notice(&lease).await;

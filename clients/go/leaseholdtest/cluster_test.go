@@ -125,6 +125,23 @@ func TestRevokeMarksEachLeaseOfEveryKindAndEndsNone(t *testing.T) {
 	}
 }
 
+func TestTakeOverAndRevokeOfOneShardLeaveTheOthersAlone(t *testing.T) {
+	t.Parallel()
+	cluster, shards := leaseholdtest.Start(t), make([]*leasehold.Lease, 3)
+	for number := range shards {
+		var err error
+		shards[number], err = cluster.Client.Acquire(t.Context(), "orders", leasehold.Options{Slots: 4, TTL: time.Hour})
+		must(t, err)
+	}
+	must(t, shards[0].Release(t.Context()))
+	rival := cluster.TakeOver("orders#2")
+	cluster.Revoke("orders#1")
+	holders, err := cluster.Client.Get(t.Context(), "orders")
+	if must(t, err); rival.FencedAs() != "orders#2" || len(holders) != 2 || !holders[0].Revoked || holders[1].Revoked {
+		t.Errorf("the rival has %v, and the holders are %+v", rival, holders)
+	}
+}
+
 func TestTakeOverBypassesLockDelayAndWaitersWhileTheClientIsCutOff(t *testing.T) {
 	t.Parallel()
 	cluster := leaseholdtest.Start(t)

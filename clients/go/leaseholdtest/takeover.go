@@ -2,12 +2,15 @@ package leaseholdtest
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"os/exec"
+	"regexp"
 	"slices"
+	"strconv"
 	"time"
 
 	leasehold "example.com/leasehold/clients/go"
@@ -19,6 +22,8 @@ const (
 	// The exit code of "leasehold revoke" if the lease has already ended.
 	exitLeaseEnded = 76
 )
+
+var slotName = regexp.MustCompile(`^(.*)#([0-9]{1,6})$`)
 
 // A resourceState is the output of "leasehold get".
 type resourceState struct {
@@ -41,25 +46,48 @@ type claim struct {
 //
 // As after a long pause, the old holder does not know that it has lost the lease. It finds out with its next request
 // to the store, or with its next renewal, within a third of its ttl. Each connected client in the queue gets the lease
-// and then loses it, because the rival cannot skip it. For a semaphore, the rival gets the lowest free slot.
+// and then loses it, because the rival cannot skip it. For a semaphore, the rival gets the lowest free slot. With the
+// name of a shard or slot, such as "orders#2", it ends and gets only that one.
 //
 // TakeOver calls [testing.T.Fatal] if it fails.
 func (c *Cluster) TakeOver(resource string) *leasehold.Lease {
 	c.t.Helper()
 	name := "rival/" + rand.Text()
 	rival := c.newClient(leasehold.Config{Endpoints: []string{c.node}, Holder: name, IgnoreEnv: true})
-	first := c.read(resource)
+	whole, slot := resource, -1
+	if parts := slotName.FindStringSubmatch(resource); parts != nil {
+		whole = parts[1]
+		slot, _ = strconv.Atoi(parts[2]) // The pattern allows only small numbers.
+	}
+	// With another count, a worker could not join beside the rival.
+	slots := cmp.Or(c.read(whole).Slots, slot+1)
+	if slot >= slots {
+		c.must(fmt.Errorf("cannot take over %s: it has only %d slots", resource, slots))
+	}
+	for {
+		lease := c.acquireByForce(rival, name, whole, resource, slots)
+		if got, _ := lease.Slot(); slot < 0 || got == slot {
+			_, err := c.Store.Fenced(lease).Write(c.t.Context())
+			c.must(err)
+			return lease
+		}
+		// A claim gets the lowest free slot, so the rival holds the other free ones until it has the right one.
+		defer func() { c.must(lease.Release(c.t.Context())) }()
+	}
+}
+
+// acquireByForce acquires the resource whole for the rival, and ends the leases of target until that succeeds.
+func (c *Cluster) acquireByForce(rival *leasehold.Client, name, whole, target string, slots int) (lease *leasehold.Lease) {
+	c.t.Helper()
 	// A lease can end by itself before it is forced. So this error matters only if the rival gets no lease.
 	var forceErr error
-	if first.Slots > 0 {
-		forceErr = c.forceRelease(resource, first, name) // The rival could get a free slot without a wait.
+	if slots > 0 {
+		forceErr = c.forceRelease(target, name) // The rival could get a free slot without a wait.
 	}
-	var lease *leasehold.Lease
-	options := leasehold.Options{Wait: takeOverTimeout, Slots: first.Slots}
 	acquired := make(chan error, 1)
 	go func() {
 		var err error
-		lease, err = rival.Acquire(c.t.Context(), resource, options)
+		lease, err = rival.Acquire(c.t.Context(), whole, leasehold.Options{Wait: takeOverTimeout, Slots: slots})
 		acquired <- err
 	}()
 	for {
@@ -68,16 +96,14 @@ func (c *Cluster) TakeOver(resource string) *leasehold.Lease {
 			if err != nil {
 				c.must(errors.Join(err, forceErr))
 			}
-			_, err = c.Store.Fenced(lease).Write(c.t.Context())
-			c.must(err)
 			return lease
 		case <-time.After(pollInterval):
 		}
 		// The rival queues before the forced release, so that the old holder cannot reacquire the lease. The output
 		// truncates long queues, so it may omit the rival.
-		state, isRival := c.read(resource), func(waiter claim) bool { return waiter.Holder == name }
+		state, isRival := c.read(whole), func(waiter claim) bool { return waiter.Holder == name }
 		if slices.ContainsFunc(state.Queue, isRival) || state.QueueLength > len(state.Queue) {
-			forceErr = c.forceRelease(resource, state, name)
+			forceErr = c.forceRelease(target, name)
 		}
 	}
 }
@@ -89,12 +115,12 @@ func (c *Cluster) TakeOver(resource string) *leasehold.Lease {
 // Revoke calls [testing.T.Fatal] if it fails.
 func (c *Cluster) Revoke(resource string) {
 	c.t.Helper()
-	state := c.read(resource)
+	state, whole := c.read(resource), slotName.ReplaceAllString(resource, "$1")
 	for _, lease := range append(state.OtherLeases, state.claim) {
 		if lease.Token == "" {
 			continue
 		}
-		_, err := c.run("revoke", "--token", lease.Token.String(), "--reason", "a test revokes", "--no-wait", "--", resource)
+		_, err := c.run("revoke", "--token", lease.Token.String(), "--reason", "a test revokes", "--no-wait", "--", whole)
 		if exit := (*exec.ExitError)(nil); !errors.As(err, &exit) || exit.ExitCode() != exitLeaseEnded {
 			c.must(err)
 		}
@@ -109,12 +135,14 @@ func (c *Cluster) read(resource string) (state resourceState) {
 	return state
 }
 
-// forceRelease ends the leases and lock-delays in state, except the rival's.
-func (c *Cluster) forceRelease(resource string, state resourceState, rival string) (failures error) {
+// forceRelease ends the leases and lock-delays of a resource or slot, except the rival's.
+func (c *Cluster) forceRelease(resource, rival string) (failures error) {
+	c.t.Helper()
+	state, whole := c.read(resource), slotName.ReplaceAllString(resource, "$1")
 	for _, lease := range slices.Concat([]claim{state.claim}, state.OtherLeases, state.LockDelays) {
 		if lease.Token != "" && lease.Holder != rival {
 			_, err := c.run("force-release", "--token", lease.Token.String(), "--work-stopped",
-				"--reason", "a test takes over", "--", resource)
+				"--reason", "a test takes over", "--", whole)
 			failures = errors.Join(failures, err)
 		}
 	}

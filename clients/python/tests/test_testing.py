@@ -23,6 +23,14 @@ def test_the_test_cluster_overrides_endpoints_and_simulates_partitions_and_takeo
                 assert cluster.take_over(name).token > live.token
                 raises(LeaseLost, live.release)
 
+            shards = [client.acquire("shards", slots=4, ttl=300) for _ in range(3)]
+            shards[0].release()
+            assert cluster.take_over("shards#2").fenced_as == "shards#2" and raises(LeaseLost, shards[2].release)
+            assert [(it.slot, it.token) for it in client.get("shards")][:-1] == [(1, shards[1].token)]
+            cluster.revoke("shards#1")
+            assert [it.revoked for it in client.get("shards")] == [True, False]
+            assert "below 4" in str(raises(ValueError, lambda: cluster.take_over("shards#4")))
+
             with client.acquire("revoked", ttl=300) as lease:
                 cluster.revoke("revoked")
                 assert lease.wait_notice(60) and client.get("revoked")[0].revoked

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -83,21 +84,35 @@ class Cluster:
         """Ends the leases and lock-delays of a resource by force, and returns the lease of a rival client.
 
         The store has already seen the rival's token. The old holder may not notice the loss yet, as after a pause.
-        Each claim ahead of the rival in the queue is granted and then ended. For a semaphore, the rival takes slot 0.
+        Each claim ahead of the rival in the queue is granted and then ended. For a semaphore, the rival takes the
+        lowest free slot. With the name of a shard or slot, such as "orders#2", it ends and takes only that one.
         The rival keeps its lease until you release it or the test ends, even during `cut_off`.
         """
         name = f"rival-{len(self._rivals) + 1}"
         rival = Client(self._node, holder=name, timeout=_TIMEOUT)
         # Raises the usual errors for a bad name.
         rival.get(resource)
-        slots = 1 if any(claim["slots"] for claim in self._claims(resource)) else None
-        with ThreadPoolExecutor() as threads:
-            # The rival queues, because otherwise an application that acquires in a loop could always be faster.
-            acquire = threads.submit(rival.acquire, resource, wait=_TIMEOUT, slots=slots)
-            self._end_others(resource, name)
-            while not acquire.done():
+        whole, slot = _split_slot(resource)
+        # With another count, a worker could not join beside the rival.
+        slots = max((claim["slots"] or 0 for claim in self._claims(whole)), default=0) or None
+        if slot is not None and slot >= (slots := slots or slot + 1):
+            raise ValueError(f"resource: got {resource!r}, expected a slot below {slots}")
+
+        def acquire() -> Lease:
+            # Otherwise the rival could get a free slot without a wait.
+            if slots:
                 self._end_others(resource, name)
-        lease = acquire.result()
+            with ThreadPoolExecutor() as threads:
+                # The rival queues, because otherwise an application that acquires in a loop could always be faster.
+                request = threads.submit(rival.acquire, whole, wait=_TIMEOUT, slots=slots)
+                while not request.done():
+                    self._end_others(resource, name)
+            return request.result()
+
+        # A claim gets the lowest free slot, so the rival holds the other free ones until it has the right one.
+        with ExitStack() as others:
+            while (lease := acquire()).slot != slot and slot is not None:
+                others.callback(lease.release)
         self._rivals.append((rival, lease))
         Store(self.store, timeout=_TIMEOUT).fenced(lease).write()
         return lease
@@ -105,10 +120,11 @@ class Cluster:
     def revoke(self, resource: str) -> None:
         """Revokes the leases of a resource, as `leasehold revoke` does. Their holders then get a stop notice.
 
-        Does not wait until the leases have ended.
+        Does not wait until the leases have ended. With the name of a shard or slot, it revokes only that lease.
         """
+        whole, _ = _split_slot(resource)
         for token in {claim["token"] for claim in self._claims(resource)}:
-            answer = self._run("revoke", f"--token={token}", "--reason=revoke in a test", "--no-wait", "--", resource)
+            answer = self._run("revoke", f"--token={token}", "--reason=revoke in a test", "--no-wait", "--", whole)
             if answer.returncode not in (0, _LEASE_ENDED):
                 raise RuntimeError(f"the test cluster cannot revoke {resource}: {answer.stderr}")
 
@@ -121,12 +137,13 @@ class Cluster:
         return [claim for claim in (status, *status["other_leases"], *status["lock_delays"]) if claim["token"]]
 
     def _end_others(self, resource: str, rival: str) -> None:
+        whole, _ = _split_slot(resource)
         for token in {claim["token"] for claim in self._claims(resource) if claim["holder"] != rival}:
             force = ["force-release", f"--token={token}", "--reason=take_over in a test"]
             # `--work-stopped` is refused while shared leases and a lock-delay have the same token. Both commands fail
             # if the lease has ended meanwhile.
-            if self._run(*force, "--work-stopped", "--", resource).returncode:
-                self._run(*force, "--", resource)
+            if self._run(*force, "--work-stopped", "--", whole).returncode:
+                self._run(*force, "--", whole)
 
     def _run(self, *arguments: str) -> subprocess.CompletedProcess[str]:
         command = [self._binary, f"--endpoints={self._node}", f"--timeout={_TIMEOUT}s", "--output=json", *arguments]
@@ -142,6 +159,11 @@ class Cluster:
         if not answer:
             raise RuntimeError(f"`{self._binary} dev` exited: see its stderr, and check that its version matches this package")
         return answer
+
+
+def _split_slot(name: str) -> tuple[str, int | None]:
+    match = re.fullmatch(r"(.*)#([0-9]+)", name)
+    return (match[1], int(match[2])) if match else (name, None)
 
 
 def _replace_variables(new: dict[str, str]) -> dict[str, str]:

@@ -25,7 +25,7 @@ use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use leasehold_types::{ClaimAnswer, FencingToken, Holder, Standing, exit_code};
+use leasehold_types::{ClaimAnswer, FencingToken, Holder, Standing, exit_code, split_slot};
 use tokio::task::spawn_blocking;
 
 use crate::{Client, ClientConfig, LeaseGuard, ResourceStatus, StoreClient, StoreConfig};
@@ -145,33 +145,54 @@ impl Cluster {
     /// As after a long pause, the old holder does not know that it has lost the lease. It finds out
     /// with its next request to the store, or with its next renewal, within a third of its ttl.
     /// Each client that is already queued gets the lease and then loses it, because the rival
-    /// cannot skip the queue. For a semaphore, the rival gets the lowest free slot.
+    /// cannot skip the queue. For a semaphore, the rival gets the lowest free slot. With the name of
+    /// a shard or slot, such as `orders#2`, it ends and gets only that one.
     ///
     /// # Panics
     /// If the name is invalid, or the rival gets no lease within a minute.
     pub async fn take_over(&self, resource: &str) -> LeaseGuard {
         let name = format!("rival-{}", self.rivals.fetch_add(1, Ordering::Relaxed) + 1);
-        let rival = self.direct_client();
-        let mut request = rival.acquire(resource).holder(&name).wait(TIMEOUT);
-        let first = must("read the resource", rival.get(resource).await);
-        if let Some(slot_map) = &first.slot_map {
-            request = request.slots(slot_map.slots);
-            // Otherwise the rival could get a free slot without a wait.
-            self.force_release(&first, &name).await;
+        let (rival, (whole, slot)) = (self.direct_client(), split_slot(resource));
+        let mut request = rival.acquire(whole).holder(&name).wait(TIMEOUT);
+        let slot_map = must("read the resource", rival.get(whole).await).slot_map;
+        // With another count, a worker could not join beside the rival.
+        let slots = slot_map.map(|map| map.slots).or(slot.map(|slot| slot.saturating_add(1)));
+        if let Some(slots) = slots {
+            assert!(slot < Some(slots), "cannot take over {resource}: it has only {slots} slots");
+            request = request.slots(slots);
         }
-        let mut acquire = pin!(request.into_future());
+        let end_others = async || {
+            self.force_release(&must("read the resource", rival.get(resource).await), &name).await;
+        };
+        // A claim gets the lowest free slot, so the rival holds the other free ones until it has
+        // the right one.
+        let mut others = Vec::new();
         let lease = loop {
-            if let Ok(lease) = tokio::time::timeout(POLL_INTERVAL, &mut acquire).await {
-                break must("acquire the rival's lease", lease);
+            // Otherwise the rival could get a free slot without a wait.
+            if slots.is_some() {
+                end_others().await;
             }
-            // The rival queues before the forced release, so that the old holder cannot acquire the
-            // lease again. The status truncates long queues, so it may omit the rival.
-            let status = must("read the resource", rival.get(resource).await);
-            let is_queued = status.queue.iter().any(|it| it.claim.holder.as_str() == name);
-            if is_queued || status.queue_length > status.queue.len() as u64 {
-                self.force_release(&status, &name).await;
+            let mut acquire = pin!(request.clone().into_future());
+            let lease = loop {
+                if let Ok(lease) = tokio::time::timeout(POLL_INTERVAL, &mut acquire).await {
+                    break must("acquire the rival's lease", lease);
+                }
+                // The rival queues before the forced release, so that the old holder cannot acquire
+                // the lease again. The status truncates long queues, so it may omit the rival.
+                let status = must("read the resource", rival.get(whole).await);
+                let is_queued = status.queue.iter().any(|it| it.claim.holder.as_str() == name);
+                if is_queued || status.queue_length > status.queue.len() as u64 {
+                    end_others().await;
+                }
+            };
+            match slot.is_none_or(|slot| lease.slot() == Some(slot)) {
+                true => break lease,
+                false => others.push(lease),
             }
         };
+        for other in others {
+            must("release a slot", other.release().await);
+        }
         must("write the rival's token", self.store().fenced(&lease).write(Vec::new()).await);
         lease
     }
@@ -216,7 +237,7 @@ impl Cluster {
         let mut command = leasehold();
         command.env("LEASEHOLD_ENDPOINTS", &self.node).args(arguments);
         command.args([format!("--timeout={}s", TIMEOUT.as_secs()), format!("--token={token}")]);
-        command.args(["--reason=a test", "--", resource]);
+        command.args(["--reason=a test", "--", split_slot(resource).0]);
         must("run a command", must("run a command", spawn_blocking(move || command.output()).await))
     }
 
