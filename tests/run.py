@@ -181,7 +181,7 @@ def timed_suites(seed):
     """The suites that check timeouts. They run one at a time."""
 
     def conformance(name, driver, build, tools=""):
-        minimums = {"scenarios": 61, "leases": 11_000, "rival_attempts": 200}
+        minimums = {"scenarios": 64, "leases": 11_000, "rival_attempts": 200}
         return Suite(f"conformance-{name}", f"tests/conformance/run.py JSON -- {driver}", None, minimums, gate=True, tools=tools, needs=(build,))
 
     # `grep` fails unless both filters match a test.
@@ -203,7 +203,7 @@ def timed_suites(seed):
             tools="go",
             needs=(RUST_DRIVER, GO_DRIVER, WHEEL),
         ),
-        Suite("conformance-mutations", "tests/conformance/mutations.py", None, {"planted_bugs_noticed": 56}, tools="go", needs=(GO_DRIVER,)),
+        Suite("conformance-mutations", "tests/conformance/mutations.py", None, {"planted_bugs_noticed": 59}, tools="go", needs=(GO_DRIVER,)),
         # As on a Mac, `sh` is bash. `grep` fails if the filters match no tests.
         Suite(
             "portable",

@@ -153,7 +153,7 @@ func (r *retrier[T]) recordSilence(n *node) {
 // recordUnaccepted ignores a failure before the first refusal, because that node may have recovered since.
 func (r *retrier[T]) recordUnaccepted(n *node, hasRefused bool) {
 	if hasRefused || len(r.unaccepted) > 0 {
-		r.unaccepted = append(remove(r.unaccepted, n), n)
+		r.unaccepted = append(slices.DeleteFunc(r.unaccepted, func(other *node) bool { return other == n }), n)
 	}
 }
 

@@ -68,12 +68,13 @@ func TestMetricsHaveAllStats(t *testing.T) {
 		}
 	}
 	expect("leases_held 0", "claims_waiting 0", "grants_total 0", "losses_total 0", "failed_renewals_total 0",
-		"wait_seconds_total 0")
+		"wait_seconds_total 0", "running_shards 0", "idle_shards 0", "unowned_shards 0", "ready_workers 0")
 	if _, err := client.Acquire(t.Context(), "a", leasehold.Options{TTL: time.Hour}); err != nil {
 		t.Fatal(err)
 	}
 	expect("leases_held 1", "claims_waiting 0", "grants_total 1", "losses_total 0", "failed_renewals_total 0",
-		"wait_seconds_total [0-9]+[.][0-9]+", "min_remaining_seconds 3[0-9]{3}[.0-9]*")
+		"wait_seconds_total [0-9]+[.][0-9]+", "running_shards 0", "idle_shards 0", "unowned_shards 0", "ready_workers 0",
+		"min_remaining_seconds 3[0-9]{3}[.0-9]*")
 }
 `
 

@@ -90,6 +90,8 @@ func (l *Lease) whyNotRenewed(now clock.Reading) string {
 	switch causes, latest := l.causes(), l.schedule.latest; {
 	case l.isRevoked:
 		return "an operator has revoked it" + causes
+	case l.renewUntil.Remaining(now) == 0 && l.stopTimeout > 0:
+		return fmt.Sprintf("its work has not stopped within the stop_timeout of %v (ShardOptions.StopTimeout)%s", l.stopTimeout, causes)
 	case l.renewUntil.Remaining(now) == 0:
 		return fmt.Sprintf("its max_hold of %v has passed (Options.MaxHold)%s", l.options.MaxHold, causes)
 	case causes != "":

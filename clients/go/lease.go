@@ -72,8 +72,9 @@ type Lease struct {
 
 	mu             sync.Mutex
 	validUntil     clock.Moment
-	overdueAt      clock.Moment // when the state becomes Uncertain
-	renewUntil     clock.Moment // the end of Options.MaxHold; zero after a revocation or a loss
+	overdueAt      clock.Moment  // when the state becomes Uncertain
+	renewUntil     clock.Moment  // the end of Options.MaxHold or of stopTimeout; zero after a revocation or a loss
+	stopTimeout    time.Duration // set by askToStop
 	isRevoked      bool
 	isFinished     bool      // whether the client has begun to cancel the claim
 	isInUse        bool      // whether the application has received the lease
@@ -292,11 +293,15 @@ func (l *Lease) loseToken(refusal *Error) {
 	l.invalidate(refusal, byLoss)
 }
 
-// askToStop sends the stop notice. The renewals continue.
-func (l *Lease) askToStop(why string, level slog.Level) {
+// askToStop sends the stop notice. The renewals continue for stopTimeout.
+func (l *Lease) askToStop(why string, level slog.Level, stopTimeout time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.remaining(clock.Now()) // If the lease's own notice is due, its reason says more.
+	now := clock.Now()
+	l.remaining(now) // If the lease's own notice is due, its reason says more.
+	if stopTimeout < l.renewUntil.Remaining(now) {
+		l.renewUntil, l.stopTimeout = now.Add(stopTimeout), stopTimeout
+	}
 	l.wasAskedToStop = l.wasAskedToStop || l.notice == nil
 	l.giveNotice(why, level)
 }

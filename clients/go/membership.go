@@ -7,8 +7,8 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"log/slog"
 	"math"
-	"slices"
 	"strings"
 	"time"
 )
@@ -16,29 +16,60 @@ import (
 // The pause between the end of a watch and the next listing.
 const relistPause = 200 * time.Millisecond
 
-// join acquires the worker's own lease.
-func (w *shardWorker) join(ctx context.Context) (*Lease, error) {
-	// Check before joining, so that a misconfigured worker does not disturb the group.
-	if !w.hasChecked.Load() {
-		listing, err := w.client.list(ctx, w.prefix, nil)
-		if err != nil {
-			return nil, err
+// keepMembership joins the group, and joins again after each loss or error, until ctx ends.
+func (w *shardWorker) keepMembership(ctx context.Context) {
+	for ctx.Err() == nil {
+		if err := w.serve(ctx); err != nil {
+			w.send(shardEvent{kind: groupDetached})
+			w.pauseOrLeave(ctx, err)
 		}
-		if err := w.checkCount(ctx, listing.response.Resources, math.MaxUint64); err != nil {
-			return nil, err
-		}
-		w.hasChecked.Store(true)
 	}
+}
+
+// serve joins the group, and returns nil when the worker's lease gets a stop notice.
+//
+// An error releases the lease, which needs no permission. Otherwise the others would leave shards to a worker that
+// cannot learn its share, or cannot announce its capacity.
+func (w *shardWorker) serve(ctx context.Context) error {
+	// Check before joining, so that a misconfigured worker does not disturb the group.
+	listing, err := w.client.list(ctx, w.prefix, nil)
+	if err == nil {
+		err = w.checkCount(ctx, listing.response.Resources, math.MaxUint64)
+	}
+	if err != nil {
+		return err
+	}
+	note := w.note.Load().(workerNote)
+	lease, err := w.join(ctx, note)
+	if err != nil {
+		return err
+	}
+	defer w.spawn(func() { _ = lease.endWork(true) }) // A loss is logged already.
+	membership, end := context.WithCancelCause(withLeases(ctx, lease))
+	announced := make(chan struct{})
+	go func() {
+		defer close(announced)
+		end(w.announce(membership, lease, note))
+	}()
+	end(w.followWorkers(membership, lease))
+	<-announced
+	notice := lease.readClock()
+	if notice == nil || ctx.Err() != nil || w.client.open.Err() != nil {
+		return context.Cause(membership)
+	}
+	w.send(shardEvent{kind: groupLeft, why: stopReason{"the lease of its worker ends: " + notice.explanation(), slog.LevelWarn}})
+	w.logger.Warn("leasehold: the worker is stopping its shards and rejoining the group", "error", notice)
+	return nil
+}
+
+// join acquires the worker's own lease.
+func (w *shardWorker) join(ctx context.Context, note workerNote) (*Lease, error) {
 	warning := time.AfterFunc(cmp.Or(w.options.TTL, ttlDefault)+2*time.Second, func() {
 		w.logger.Warn("leasehold: the worker has waited more than a ttl to register its name; two live workers may have the same name")
 	})
 	defer warning.Stop()
 	return w.client.Acquire(ctx, w.prefix+w.name,
-		Options{TTL: w.options.TTL, Notice: w.options.Notice, Wait: Forever, Note: w.note(false), worker: w.name})
-}
-
-func (w *shardWorker) note(isFailing bool) string {
-	return member{count: w.count, atMost: w.options.AtMost, isFailing: isFailing}.note()
+		Options{TTL: w.options.TTL, Notice: w.options.Notice, Wait: Forever, Note: note.String(), worker: w.name})
 }
 
 // checkCount fails if a worker with a smaller token, or the holder of a shard, uses a different shard count.
@@ -51,7 +82,7 @@ func (w *shardWorker) checkCount(ctx context.Context, workers []resourceState, t
 		if state.Lease == nil || state.Lease.Token >= token {
 			continue
 		}
-		if other := parseMember(state.Lease.Note); other.count != 0 && other.count != w.count {
+		if other := parseWorkerNote(state.Lease.Note); other.count != 0 && other.count != w.count {
 			return mismatch(strings.TrimPrefix(state.Resource, w.prefix), other.count)
 		}
 	}
@@ -67,55 +98,26 @@ func (w *shardWorker) checkCount(ctx context.Context, workers []resourceState, t
 	return nil
 }
 
-// serve keeps the share up to date until the membership ends. Then it releases the worker's lease, and stops the
-// shards.
-func (w *shardWorker) serve(membership context.Context, lease *Lease) {
-	workers := &roster{own: lease.token, ttl: lease.ttl, damped: map[uint64]bool{}}
-	failed := make(chan struct{}, 1)
-	w.update(func() { w.membership, w.workers, w.failed = membership, workers, failed })
-	w.spawn(func() { w.announceFailures(membership, lease, failed) })
-	w.followWorkers(membership, lease, workers)
-	if notice := lease.readClock(); notice != nil && w.client.open.Err() == nil {
-		w.logger.Warn("leasehold: the worker is stopping its shards and rejoining the group", "error", notice)
-	}
-	// The waiting claims were cancelled with the membership context. Releasing the worker's lease makes the other workers
-	// queue for its shards.
-	w.spawn(func() { _ = lease.endWork(true) })
-	w.update(func() { clear(workers.members) })
-}
-
-// announceFailures keeps the word "failing" in the worker's note, from each signal on the channel failed until
-// w.failingUntil.
-func (w *shardWorker) announceFailures(ctx context.Context, lease *Lease, failed <-chan struct{}) {
-	var recovered <-chan time.Time
-	for isAnnounced := false; ctx.Err() == nil; {
+// announce keeps the note of the worker's lease up to date.
+func (w *shardWorker) announce(ctx context.Context, lease *Lease, announced workerNote) error {
+	for {
+		if note := w.note.Load().(workerNote); note != announced {
+			if err := lease.SetNote(ctx, note.String()); err != nil {
+				return err
+			}
+			announced = note
+		}
 		select {
 		case <-ctx.Done():
-		case <-failed:
-			w.mu.Lock()
-			recovered = time.After(time.Until(w.failingUntil))
-			w.mu.Unlock()
-		case <-recovered:
-			recovered = nil
-		}
-		for isFailing := recovered != nil; isAnnounced != isFailing && ctx.Err() == nil; {
-			if err := lease.SetNote(ctx, w.note(isFailing)); err != nil {
-				w.pauseOrLeave(ctx, err)
-			} else {
-				isAnnounced = isFailing
-			}
+			return ctx.Err()
+		case <-w.noteChanged:
 		}
 	}
 }
 
-// followWorkers lists and watches the workers until ctx ends. Each new watch uses the next node.
-func (w *shardWorker) followWorkers(ctx context.Context, lease *Lease, workers *roster) {
-	update := func(change func()) {
-		w.update(change)
-		if _, isListed := workers.members[lease.token]; !isListed {
-			lease.lose("the cluster has ended it", byLoss)
-		}
-	}
+// followWorkers lists and watches the workers. Each new watch uses the next node. While only the watch fails, the
+// worker polls.
+func (w *shardWorker) followWorkers(ctx context.Context, lease *Lease) error {
 	var watched *node // nil until the count has been checked
 	for ctx.Err() == nil {
 		listing, err := w.client.list(ctx, w.prefix, watched)
@@ -123,40 +125,59 @@ func (w *shardWorker) followWorkers(ctx context.Context, lease *Lease, workers *
 			err = w.checkCount(ctx, listing.response.Resources, lease.token)
 		}
 		if err != nil {
-			w.pauseOrLeave(ctx, err)
-			continue
+			return err
 		}
 		watched = listing.link.node
-		members := map[uint64]member{}
-		for _, state := range listing.response.Resources {
-			if state.Lease != nil {
-				members[state.Lease.Token] = parseMember(state.Lease.Note)
-			}
-		}
-		update(func() { workers.members = members })
+		w.hasJoined.Store(true)
+		w.sendListing(listing.response.Resources, lease)
 		request, hasWorked := watchRequest{Prefix: w.prefix, AfterRevision: listing.response.Revision}, false
 		fault := listing.link.watch(ctx, listing.clusterID, request, w.client.config.Timeout, func(m watchResponse) {
 			hasWorked = true
-			if slices.ContainsFunc(m.Events, func(e wireEvent) bool { return e.IsForced && e.Token == lease.token }) {
-				lease.lose("the cluster has ended it (forced)", byLoss)
+			for _, event := range m.Events {
+				w.sendChange(event, lease)
 			}
-			update(func() { w.applyEvents(workers, m.Events) })
 		})
 		if hasWorked {
 			sleep(ctx, relistPause)
 		} else {
-			// Treat refusals such as REVISION_NOT_RETAINED as transient. A permanent one also fails the next List.
 			w.pauseOrLeave(ctx, newError("UNREACHABLE", "the watch of %s has not started: %s", w.prefix, fault.Message))
 		}
 	}
+	return ctx.Err()
 }
 
-// applyEvents updates the roster. The caller holds w.mu.
-func (w *shardWorker) applyEvents(workers *roster, events []wireEvent) {
-	for _, event := range events {
-		if isFlapping := workers.apply(event, time.Now()); isFlapping {
-			workers.damped[event.Token] = true
-			time.AfterFunc(dampingTTLs*workers.ttl, func() { w.update(func() { delete(workers.damped, event.Token) }) })
+func (w *shardWorker) sendListing(workers []resourceState, own *Lease) {
+	members, isListed := map[rank]workerLease{}, false
+	for _, state := range workers {
+		if state.Lease != nil {
+			members[rankOf(state.Resource)] = workerLease{state.Lease.Token, parseWorkerNote(state.Lease.Note)}
+			isListed = isListed || state.Lease.Token == own.token
 		}
 	}
+	if isListed {
+		w.send(shardEvent{kind: groupListed, members: members, ttl: own.ttl})
+	} else {
+		own.lose("the cluster has ended it", byLoss)
+	}
+}
+
+func (w *shardWorker) sendChange(event wireEvent, own *Lease) {
+	holder, isChange := event.holder()
+	change := shardEvent{kind: workerChanged, rank: rankOf(event.Resource), token: event.Token, note: parseWorkerNote(holder.Note)}
+	switch {
+	case !isChange || own.Remaining() == 0:
+		return
+	case event.Token == own.token && holder.Token == 0:
+		why := "the cluster has ended it"
+		if event.IsForced {
+			why += " (forced)"
+		}
+		own.lose(why, byLoss)
+		return
+	case event.Kind == "EVENT_KIND_GRANTED":
+		change.kind = workerJoined
+	case event.Kind == "EVENT_KIND_EXPIRED":
+		change.kind = workerExpired
+	}
+	w.send(change)
 }

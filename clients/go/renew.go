@@ -86,10 +86,7 @@ func (c *Client) visitBy(moment clock.Moment) {
 	defer c.mu.Unlock()
 	if now := clock.Now(); moment.Remaining(now) < c.visitAt.Remaining(now) {
 		c.visitAt = moment
-		select {
-		case c.wake <- struct{}{}:
-		default:
-		}
+		notify(c.wake)
 	}
 }
 

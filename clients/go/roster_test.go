@@ -1,34 +1,41 @@
 package leasehold
 
 import (
-	"math/rand/v2"
+	"encoding/json"
+	"os"
 	"testing"
+	"time"
 )
 
-func TestShardCountsPerWorkerMatchRoundRobin(t *testing.T) {
-	random := rand.New(rand.NewPCG(1, 2))
-	for range 1_000 {
-		count := 1 + random.IntN(20)
-		members := make([]member, 1+random.IntN(8))
-		own := random.IntN(len(members))
-		workers := roster{own: uint64(own), members: map[uint64]member{}}
-		for token := range members {
-			// Some workers have another count, have a limit, or fail.
-			members[token] = member{count + random.IntN(8)/7, random.IntN(2) * random.IntN(8), random.IntN(4) == 0}
-			workers.members[uint64(token)] = parseMember(members[token].note() + " unknown=1")
+func TestTheSharesMatchTheExamplesForAllLanguages(t *testing.T) {
+	var examples []struct {
+		Group   string
+		Workers map[string]string
+		Shares  map[string]int
+	}
+	content, err := os.ReadFile("../../tests/conformance/shares.json")
+	if err != nil || json.Unmarshal(content, &examples) != nil || len(examples) < 50 {
+		t.Fatalf("got %d examples and the error %v", len(examples), err)
+	}
+	for _, example := range examples {
+		workers, prefix := roster{members: map[rank]workerLease{}}, example.Group+"/workers/"
+		for name, note := range example.Workers {
+			workers.apply(shardEvent{kind: workerJoined, rank: rankOf(prefix + name), note: parseWorkerNote(note)}, 0, time.Now())
 		}
-		dealt, left := make([]int, len(members)), members[own].count
-		for range left {
-			for token, m := range members {
-				isCounted := m.count == members[own].count && (!m.isFailing || members[own].isFailing)
-				if left > 0 && isCounted && (m.atMost == 0 || dealt[token] < m.atMost) {
-					dealt[token]++
-					left--
-				}
+		for name, want := range example.Shares {
+			if got := workers.share(rankOf(prefix+name), time.Now()); got != want {
+				t.Errorf("%v: worker %s gets %d", example, name, got)
 			}
 		}
-		if got := workers.share(); got != dealt[own] {
-			t.Fatalf("%+v: worker %d gets %d, want %d", members, own, got, dealt[own])
+	}
+}
+
+func TestAWorkerThatPollsIgnoresAWorkerWhoseTokenHasChangedTwice(t *testing.T) {
+	workers, note := roster{members: map[rank]workerLease{}, dampedUntil: map[rank]time.Time{}}, parseWorkerNote("shards=2")
+	for i, token := range []uint64{2, 3, 3, 4} {
+		workers.poll(map[rank]workerLease{"a": {1, note}, "b": {token, note}}, time.Hour, time.Now())
+		if got, want := workers.share("a", time.Now()), 1+i/3; got != want {
+			t.Errorf("token %d: got the share %d, want %d", token, got, want)
 		}
 	}
 }

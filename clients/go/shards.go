@@ -14,15 +14,7 @@ import (
 	"time"
 )
 
-const (
-	// The maximum number of queued claims per worker. A larger rebalance takes several rounds.
-	shardClaimsMax = 64
-	// The backoff range for work that returns before its stop notice.
-	workBackoffMin = time.Second
-	workBackoffMax = 30 * time.Second
-	// How long a failure is remembered after its backoff ends.
-	failureMemory = 30 * time.Second
-)
+const stopTimeoutDefault = 5 * time.Minute
 
 // ShardOptions configure a worker of [Client.RunShards]. The zero value is valid.
 type ShardOptions struct {
@@ -38,6 +30,9 @@ type ShardOptions struct {
 	// AtMost limits the worker's share. If all workers are at their limits, the other shards stay idle. Default: no
 	// limit, so the first worker gets all shards.
 	AtMost int
+	// StopTimeout is how long work may run after its stop notice. The client then stops renewing, so the shard is lost
+	// within its ttl, and another worker can take it. [Forever] turns the limit off. Default: 5 minutes.
+	StopTimeout time.Duration
 }
 
 // A Shard is one shard of [Client.RunShards] with its lease. Pass Lease to [Store.Fenced]. Do not release it, because
@@ -57,37 +52,34 @@ type Shard struct {
 // The context of work has the values of ctx. It is cancelled by a stop notice: the shard must move, the worker leaves,
 // renewals fail, or an operator revokes the lease of the shard or the worker. The lease stays valid until [Lease.Lost]
 // is closed, so work can save its state with [context.WithoutCancel]. The worker never releases a shard whose work
-// still runs. But a lost shard can start again immediately, even in this process.
+// still runs. But the shard is lost after [ShardOptions.StopTimeout], and can then start again, even in this process.
 //
 //   - If work returns nil after notice, the worker releases the shard without a lock-delay. After an error it abandons
 //     the shard, because a request may still be in flight. It logs each error except that of the context.
 //   - If work returns without notice, the worker logs that, and abandons the shard after a backoff of 1 to 30 s.
-//     If all its work fails, healthy workers take over. The same applies after a store has refused the token.
+//     After repeated failures, healthy workers take over. The same applies after a store has refused the token.
 //   - If work panics, the worker abandons the shard, as [Client.Do] does. Then the panic crashes the process.
 //
 // When ctx ends, the worker leaves: RunShards sends a stop notice to all shards, waits for their work, and waits up to
-// [Config.Timeout] for the releases. Then it returns nil. It logs outages and exceeded quotas, and retries forever.
-// After any other error, it leaves and returns the error. If the group uses a different count, the reason is BAD_FIELD.
+// [Config.Timeout] for the releases. Then it returns nil. [Client.Stats] counts idle shards, and ready workers.
+//
+// RunShards logs errors, and retries forever. Only during its first join, it returns an error that needs an operator,
+// such as a missing permission. If the group uses a different count, the reason is BAD_FIELD.
 func (c *Client) RunShards(
 	ctx context.Context, group string, count int, worker string, options ShardOptions,
 	work func(ctx context.Context, shard *Shard) error,
 ) error {
 	w := &shardWorker{
 		client: c, group: group, prefix: group + "/workers/", name: worker, count: count, options: options, work: work,
-		logger: c.config.Logger.With("group", group, "worker", worker), failures: map[int]workFailure{},
+		logger: c.config.Logger.With("group", group, "worker", worker), leases: map[uint64]*Lease{},
+		posted: make(chan struct{}, 1), noteChanged: make(chan struct{}, 1),
 	}
 	if err := w.checkArguments(); err != nil {
 		return err
 	}
 	ctx, w.leave = bind(ctx, c.open)
 	defer w.leave()
-	for ctx.Err() == nil {
-		if lease, err := w.join(ctx); err != nil {
-			w.pauseOrLeave(ctx, err)
-		} else {
-			w.serve(withLeases(ctx, lease), lease)
-		}
-	}
+	w.run(ctx)
 	w.tasks.Wait()
 	if w.err == nil && context.Cause(ctx) == ErrClosed {
 		return closed()
@@ -95,8 +87,8 @@ func (c *Client) RunShards(
 	return w.err
 }
 
-// A shardWorker is the state of RunShards. The methods in membership.go find its share, and those in this file hold
-// that many slots.
+// A shardWorker is the state of RunShards. Its loop feeds the balancer with events, and performs the actions. The
+// methods in membership.go report the other workers.
 type shardWorker struct {
 	client              *Client
 	group, prefix, name string
@@ -105,31 +97,32 @@ type shardWorker struct {
 	work                func(context.Context, *Shard) error
 	logger              *slog.Logger
 
-	leave      context.CancelFunc
-	tasks      sync.WaitGroup // the goroutines that RunShards waits for
-	hasChecked atomic.Bool    // whether the first shard count check has passed
-	hasWarned  atomic.Bool    // limits warnings to one per backoff, because many claims fail together
+	leave       context.CancelFunc
+	tasks       sync.WaitGroup // the goroutines that RunShards waits for after its loop
+	hasJoined   atomic.Bool    // whether the worker has been a member of the group
+	hasWarned   atomic.Bool    // limits warnings to one per backoff, because many claims fail together
+	note        atomic.Value   // the workerNote that the balancer asks for
+	noteChanged chan struct{}
 
-	mu           sync.Mutex      // is never locked while a Lease's mutex is held
-	membership   context.Context // ends when the worker leaves, or its own lease gets a stop notice
-	workers      *roster
-	share        int
-	claims       []*shardClaim       // oldest first
-	shards       []*Lease            // shards without a stop notice, oldest first
-	failures     map[int]workFailure // by shard
-	failingUntil time.Time           // the worker advertises itself as failing until this time
-	failed       chan<- struct{}     // signals a change of failingUntil
-	err          error               // why the worker leaves
-}
+	mu     sync.Mutex
+	inbox  []func() // for the loop to call
+	posted chan struct{}
+	err    error // why the worker leaves
 
-// A workFailure is the last failure of a shard's work.
-type workFailure struct {
-	backoff     time.Duration
-	countsUntil time.Time
+	// Only the loop uses these fields.
+	events    []shardEvent      // for the next step
+	claims    []*shardClaim     // oldest first
+	leases    map[uint64]*Lease // by token
+	senders   int               // the number of goroutines that can still post a lease or a listing
+	hasListed bool
+	stats     Stats
 }
 
 // A shardClaim is a running Acquire of a slot.
-type shardClaim struct{ cancel context.CancelFunc }
+type shardClaim struct {
+	cancel context.CancelFunc
+	done   chan struct{} // closed when the claim has left the queue
+}
 
 func (w *shardWorker) slotOptions() Options {
 	o := w.options
@@ -144,6 +137,8 @@ func (w *shardWorker) checkArguments() error {
 		return badField("the number of shards", w.count, "1 to 1,000,000")
 	case w.options.AtMost < 0:
 		return badField("ShardOptions.AtMost", w.options.AtMost, "1 or more, or 0 for no limit")
+	case isTooShort(w.options.StopTimeout):
+		return badField("ShardOptions.StopTimeout", w.options.StopTimeout, "0, or 1 ms to leasehold.Forever, such as time.Minute")
 	case len(w.options.Note) > 1_024:
 		return badField("the length of ShardOptions.Note", len(w.options.Note), "at most 1,024 bytes")
 	}
@@ -168,174 +163,235 @@ func (w *shardWorker) spawn(task func()) {
 	}()
 }
 
-// pauseOrLeave handles the error of a request. It pauses if a retry may succeed. Otherwise the worker leaves, which
-// ends ctx.
+// pauseOrLeave logs the error of a request and pauses, so that the caller can retry. Until the first join, an error
+// that needs an operator makes the worker leave, because it is probably misconfigured. That ends ctx.
 func (w *shardWorker) pauseOrLeave(ctx context.Context, err error) {
-	switch failure := detailsOf(err); {
-	case ctx.Err() != nil:
-	case failure.Is(ErrUnavailable), strings.HasPrefix(failure.Reason, "TOO_MANY_"), failure.Reason == "ENDED",
-		failure.isFault() && w.hasChecked.Load(): // At startup, a cluster id or CA mismatch is a configuration error.
+	switch {
+	case ctx.Err() != nil, w.client.open.Err() != nil:
+		<-ctx.Done() // Closing the client ends ctx a moment later.
+	case isTransient(err) || w.hasJoined.Load():
 		if !w.hasWarned.Swap(true) {
 			defer w.hasWarned.Store(false)
 			w.logger.Warn("leasehold: a worker request failed; retrying in 1s", "error", err)
 		}
 		sleep(ctx, time.Second)
 	default:
-		w.mu.Lock()
-		defer w.mu.Unlock()
-		w.err = cmp.Or(w.err, err)
-		w.leave()
+		w.fail(err)
 	}
 }
 
-// update applies a change under w.mu, recomputes the share, and rebalances.
-func (w *shardWorker) update(change func()) {
+// isTransient reports whether an error can end without an operator.
+func isTransient(err error) bool {
+	failure := detailsOf(err)
+	return failure.Is(ErrUnavailable) || failure.Is(ErrHeld) || strings.HasPrefix(failure.Reason, "TOO_MANY_") ||
+		failure.Reason == "ENDED" || failure.Reason == "GRACE_PERIOD"
+}
+
+func (w *shardWorker) fail(err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	change()
-	w.share = w.workers.share()
-	w.rebalance()
+	w.err = cmp.Or(w.err, err)
+	w.leave()
 }
 
-// rebalance moves the number of claims and shards towards the share. The caller holds w.mu.
-func (w *shardWorker) rebalance() {
-	share, why, level := w.share, "the shard moves to another worker", slog.LevelInfo
-	switch cause := context.Cause(w.membership); {
-	case errors.Is(cause, ErrNotice) || errors.Is(cause, ErrLost):
-		share, why, level = 0, "the lease of its worker ends: "+detailsOf(cause).explanation(), slog.LevelWarn
-	case w.err != nil:
-		share, why, level = 0, "its worker leaves the group: "+w.err.Error(), slog.LevelWarn
-	case cause != nil:
-		share, why = 0, "its worker leaves the group: "+cause.Error()
-	}
-	for len(w.claims)+len(w.shards) > share {
-		if len(w.claims) > 0 {
-			pop(&w.claims).cancel()
-		} else {
-			pop(&w.shards).askToStop(why, level)
-		}
-	}
-	for len(w.claims) < min(share-len(w.shards), shardClaimsMax) {
-		ctx, cancel := context.WithCancel(w.membership)
-		claim := &shardClaim{cancel}
-		w.claims = append(w.claims, claim)
-		w.spawn(func() { w.claimShard(ctx, claim) })
-	}
-}
-
-// claimShard acquires a slot, and runs its work.
-func (w *shardWorker) claimShard(ctx context.Context, claim *shardClaim) {
-	defer claim.cancel()
-	for ctx.Err() == nil {
-		lease, err := w.client.Acquire(ctx, w.group, w.slotOptions())
-		if err != nil {
-			// A claim waits through outages, so it fails only for a cause such as a full quota.
-			if ctx.Err() == nil {
-				w.update(func() { w.markFailing(time.Now().Add(failureMemory)) })
-			}
-			w.pauseOrLeave(ctx, err)
-			continue
-		}
-		if w.accept(ctx, claim, lease) {
-			w.runShard(ctx, lease)
-		} else {
-			_ = lease.endWork(true) // No work has run, so a lost lease does not matter.
-		}
-		return
-	}
-}
-
-// accept replaces a claim with its lease. It returns false if the claim was cancelled in the meantime.
-func (w *shardWorker) accept(ctx context.Context, claim *shardClaim, lease *Lease) bool {
+// post makes the loop call a function. It never blocks.
+func (w *shardWorker) post(call func()) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if readClocks(ctx); ctx.Err() != nil {
-		return false
-	}
-	w.claims, w.shards = remove(w.claims, claim), append(w.shards, lease)
-	w.rebalance()
-	return true
+	w.inbox = append(w.inbox, call)
+	notify(w.posted)
 }
 
-// runShard runs the work, and ends the lease.
-func (w *shardWorker) runShard(membership context.Context, lease *Lease) {
-	ctx := withLeases(context.WithoutCancel(membership), lease)
-	running, markReturned := context.WithCancel(context.Background())
-	defer markReturned()
-	context.AfterFunc(ctx, func() { w.onNotice(running, lease) })
-	hasSucceeded := false
-	defer func() { _ = lease.endWork(hasSucceeded) }() // The error would only repeat the stop notice or lease loss.
-
-	err := w.work(ctx, &Shard{lease, lease.slot})
-	markReturned()
-	switch {
-	case ctx.Err() == nil:
-		// The worker keeps the lease during the backoff, because its next claim would get the same slot immediately.
-		pause := w.recordFailure(lease.slot)
-		w.logger.Warn("leasehold: the work on a shard ended before it was asked to stop; restarting it after a backoff",
-			"shard", lease.slot, "backoff", pause, "error", err)
-		sleep(ctx, pause)
-	case errors.Is(context.Cause(ctx), ErrStaleToken):
-		// Without a backoff, the worker would spin if the store also refuses new tokens.
-		pause := w.recordFailure(lease.slot)
-		w.logger.Warn("leasehold: the store has refused the token of a shard; restarting it after a backoff",
-			"shard", lease.slot, "backoff", pause, "error", context.Cause(ctx))
-		sleep(membership, pause)
-	case err == nil:
-		hasSucceeded = true
-	case !errors.Is(err, ctx.Err()) && !errors.Is(err, context.Cause(ctx)):
-		w.logger.Warn("leasehold: the work on a shard failed after it was asked to stop", "shard", lease.slot, "error", err)
-	}
+func (w *shardWorker) send(event shardEvent) {
+	w.post(func() { w.events = append(w.events, event) })
 }
 
-// onNotice stops counting a shard towards the share, and warns if its work hangs.
-func (w *shardWorker) onNotice(running context.Context, lease *Lease) {
-	w.mu.Lock()
-	w.shards = remove(w.shards, lease)
-	w.rebalance()
-	w.mu.Unlock()
-	if sleep(running, lease.ttl) {
-		w.logger.Warn("leasehold: the work on a shard is still running one ttl after its notice; it must return when its context ends",
-			"shard", lease.slot)
-	}
-}
-
-// recordFailure records that the work of a shard has failed, and returns the backoff.
-func (w *shardWorker) recordFailure(number int) time.Duration {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	now := time.Now()
-	hasFailed := func(number int) bool { return w.failures[number].countsUntil.After(now) }
-	backoff := workBackoffMin
-	if hasFailed(number) {
-		backoff = min(2*w.failures[number].backoff, workBackoffMax)
-	}
-	w.failures[number] = workFailure{backoff, now.Add(backoff + failureMemory)}
-	// One shard can fail because of its input. If all fail, the cause is probably this worker.
-	if !slices.ContainsFunc(w.shards, func(shard *Lease) bool { return !hasFailed(shard.slot) }) {
-		w.markFailing(w.failures[number].countsUntil)
-	}
-	return backoff
-}
-
-// markFailing wakes announceFailures. The caller holds w.mu.
-func (w *shardWorker) markFailing(until time.Time) {
-	if until.After(w.failingUntil) {
-		w.failingUntil = until
-	}
+func notify(signal chan<- struct{}) {
 	select {
-	case w.failed <- struct{}{}:
+	case signal <- struct{}{}:
 	default:
 	}
 }
 
-func pop[T any](items *[]T) T {
-	at := len(*items) - 1
-	last := (*items)[at]
-	*items = slices.Delete(*items, at, at+1)
-	return last
+// run is the loop. It returns when ctx has ended, and so has all work.
+func (w *shardWorker) run(ctx context.Context) {
+	note := workerNote{count: w.count, atMost: cmp.Or(min(w.options.AtMost, w.count), unlimited), capacity: unlimited}
+	w.options.StopTimeout = cmp.Or(w.options.StopTimeout, stopTimeoutDefault)
+	balancer := newBalancer(w.logger, rankOf(w.prefix+w.name), note, w.options.StopTimeout)
+	w.note.Store(note)
+	w.senders++
+	w.spawn(func() {
+		w.keepMembership(ctx)
+		w.post(func() { w.senders-- })
+	})
+	timer, leaving := time.NewTimer(never), ctx.Done()
+	defer timer.Stop()
+	for w.senders > 0 || len(w.leases) > 0 {
+		select {
+		case <-w.posted:
+		case <-timer.C:
+		case <-leaving:
+			leaving = nil
+		}
+		w.mu.Lock()
+		inbox, err := w.inbox, w.err
+		w.inbox = nil
+		w.mu.Unlock()
+		for _, call := range inbox {
+			call()
+		}
+		if cause := context.Cause(ctx); cause != nil {
+			why := stopReason{"its worker leaves the group: " + cmp.Or(err, cause).Error(), slog.LevelInfo}
+			if err != nil {
+				why.level = slog.LevelWarn
+			}
+			w.events = append(w.events, shardEvent{kind: groupLeft, why: why})
+		}
+		isFirst := !w.hasListed && slices.ContainsFunc(w.events, func(e shardEvent) bool { return e.kind == groupListed })
+		actions := balancer.step(w.events, time.Now())
+		w.events, w.hasListed = nil, w.hasListed || isFirst
+		w.perform(ctx, actions, isFirst)
+		if timer.Stop(); !actions.wakeAt.IsZero() {
+			timer.Reset(time.Until(actions.wakeAt))
+		}
+	}
 }
 
-func remove[T comparable](items []T, item T) []T {
-	return slices.DeleteFunc(items, func(other T) bool { return other == item })
+// perform performs the actions of a step. isFirst says whether the step has computed the worker's first share.
+func (w *shardWorker) perform(ctx context.Context, actions shardActions, isFirst bool) {
+	kept := min(len(w.claims), actions.claims)
+	if actions.requeue {
+		kept = 0
+	}
+	cancelled := slices.Clone(w.claims[kept:])
+	for _, claim := range cancelled {
+		claim.cancel()
+	}
+	w.claims = w.claims[:kept]
+	for len(w.claims) < actions.claims {
+		w.startClaim(ctx, isFirst && len(w.claims) == 0)
+	}
+	for token, why := range actions.stop {
+		w.leases[token].askToStop(why.text, why.level, w.options.StopTimeout)
+	}
+	for token, hasSucceeded := range actions.end {
+		lease := w.leases[token]
+		delete(w.leases, token)
+		w.spawn(func() {
+			for i := 0; !hasSucceeded && i < len(cancelled); i++ {
+				<-cancelled[i].done
+			}
+			_ = lease.endWork(hasSucceeded) // The error would only repeat the loss.
+		})
+	}
+	for _, token := range actions.start {
+		go w.runShard(ctx, w.leases[token])
+	}
+	if actions.countOwners {
+		w.spawn(func() {
+			// The next count follows soon, and other requests log an outage.
+			if read, err := w.client.get(ctx, w.group, w.client.config.Timeout, nil); err == nil {
+				w.send(shardEvent{kind: ownersCounted, number: read.response.State.Holders})
+			}
+		})
+	}
+	if w.note.Swap(actions.note) != actions.note {
+		notify(w.noteChanged)
+	}
+	w.client.count(func(sums *Stats) {
+		sums.RunningShards += actions.stats.RunningShards - w.stats.RunningShards
+		sums.IdleShards += actions.stats.IdleShards - w.stats.IdleShards
+		sums.UnownedShards += actions.stats.UnownedShards - w.stats.UnownedShards
+		sums.ReadyWorkers += actions.stats.ReadyWorkers - w.stats.ReadyWorkers
+	})
+	w.stats = actions.stats
 }
+
+func (w *shardWorker) startClaim(ctx context.Context, isFirst bool) {
+	ctx, cancel := context.WithCancel(ctx)
+	claim := &shardClaim{cancel, make(chan struct{})}
+	w.claims = append(w.claims, claim)
+	w.senders++
+	go func() {
+		defer cancel()
+		lease := w.claimSlot(ctx, isFirst)
+		close(claim.done)
+		w.post(func() {
+			w.senders--
+			w.claims = slices.DeleteFunc(w.claims, func(other *shardClaim) bool { return other == claim })
+			// If the claim was cancelled too late, the balancer ends the lease before any work starts.
+			if lease != nil {
+				w.leases[lease.token] = lease
+				w.events = append(w.events, shardEvent{kind: shardGranted, token: lease.token, number: lease.slot})
+				w.reportState(lease)
+			}
+		})
+	}()
+}
+
+// claimSlot waits for a slot, and retries after each error. It returns nil if ctx ends.
+//
+// The first claim of a worker completes its first join, so a refusal of it is final. That claim begins without a wait,
+// because the cluster could refuse a waiting claim hours later.
+func (w *shardWorker) claimSlot(ctx context.Context, isFirst bool) *Lease {
+	for options := w.slotOptions(); ctx.Err() == nil; isFirst = false {
+		if options.Wait = Forever; isFirst {
+			options.Wait = 0
+		}
+		switch lease, err := w.client.Acquire(ctx, w.group, options); {
+		case err == nil:
+			return lease
+		case ctx.Err() != nil, isFirst && isTransient(err):
+		case isFirst:
+			w.fail(err)
+		default:
+			if detailsOf(err).Reason != "ENDED" {
+				w.send(shardEvent{kind: claimRefused})
+			}
+			w.pauseOrLeave(ctx, err)
+		}
+	}
+	return nil
+}
+
+// reportState tells the balancer about a shard's stop notice or loss. Only the loop calls it.
+func (w *shardWorker) reportState(lease *Lease) {
+	event := shardEvent{token: lease.token}
+	switch notice := lease.readClock(); {
+	case notice == nil:
+		return
+	case notice.Is(ErrStaleToken):
+		event.kind, event.err = tokenRefused, notice
+	case lease.Remaining() == 0:
+		event.kind = shardLost
+	default:
+		event.kind = shardNoticed
+	}
+	w.events = append(w.events, event)
+}
+
+func (w *shardWorker) runShard(ctx context.Context, lease *Lease) {
+	ctx = withLeases(context.WithoutCancel(ctx), lease)
+	context.AfterFunc(ctx, func() {
+		w.post(func() { w.reportState(lease) })
+		<-lease.Lost()
+		w.post(func() { w.reportState(lease) })
+	})
+	err := errWorkExited
+	defer func() {
+		if err == errWorkExited { // A panic ends the process before the loop could do this.
+			_ = lease.endWork(false)
+		}
+		w.post(func() {
+			w.reportState(lease) // The work can see a stop notice before the loop does.
+			w.events = append(w.events, shardEvent{kind: workReturned, token: lease.token, err: err})
+		})
+	}()
+	err = w.work(ctx, &Shard{lease, lease.slot})
+	if cause := context.Cause(ctx); err != nil && cause != nil && !errors.Is(cause, ErrStaleToken) &&
+		!errors.Is(err, ctx.Err()) && !errors.Is(err, cause) {
+		w.logger.Warn("leasehold: the work on a shard failed after it was asked to stop", "shard", lease.slot, "error", err)
+	}
+}
+
+var errWorkExited = errors.New("the work has panicked, or has ended its goroutine")

@@ -130,12 +130,13 @@ func TestInvalidWorkerArgumentsFailBeforeAnyRequest(t *testing.T) {
 	must(t, client.Close()) // Each request now fails with CLOSED.
 	type options = leasehold.ShardOptions
 	for field, err := range map[string]error{
-		"group":  client.RunShards(t.Context(), "orders#1", 1, "a", options{}, nil),
-		"shards": client.RunShards(t.Context(), "orders", 0, "a", options{}, nil),
-		"worker": client.RunShards(t.Context(), "orders", 1, "", options{}, nil),
-		"AtMost": client.RunShards(t.Context(), "orders", 1, "a", options{AtMost: -1}, nil),
-		"TTL":    client.RunShards(t.Context(), "orders", 1, "a", options{TTL: 30}, nil),
-		"Note":   client.RunShards(t.Context(), "orders", 1, "a", options{Note: strings.Repeat("x", 1_025)}, nil),
+		"group":       client.RunShards(t.Context(), "orders#1", 1, "a", options{}, nil),
+		"shards":      client.RunShards(t.Context(), "orders", 0, "a", options{}, nil),
+		"worker":      client.RunShards(t.Context(), "orders", 1, "", options{}, nil),
+		"AtMost":      client.RunShards(t.Context(), "orders", 1, "a", options{AtMost: -1}, nil),
+		"StopTimeout": client.RunShards(t.Context(), "orders", 1, "a", options{StopTimeout: 30}, nil),
+		"TTL":         client.RunShards(t.Context(), "orders", 1, "a", options{TTL: 30}, nil),
+		"Note":        client.RunShards(t.Context(), "orders", 1, "a", options{Note: strings.Repeat("x", 1_025)}, nil),
 	} {
 		fails(t, err, "BAD_FIELD", field)
 	}

@@ -13,6 +13,13 @@ type Stats struct {
 	// MinRemaining is the smallest [Lease.Remaining] of the held leases, or 0 if there is none.
 	MinRemaining time.Duration
 
+	// These fields describe the workers of [Client.RunShards].
+
+	RunningShards int // the shards whose work runs, and has no stop notice
+	IdleShards    int // the shards whose work has failed and waits for its restart, or ignores its stop notice
+	UnownedShards int // the shards of the workers' groups that have no owner; it can be 10 s old
+	ReadyWorkers  int // the workers that are members of their groups, and can run a shard; for a readiness probe
+
 	// The counters below only grow.
 
 	Grants uint64 // the leases that the application has received

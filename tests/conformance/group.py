@@ -1,5 +1,6 @@
 """A group of workers that share shards, as the events of their drivers show it."""
 
+import hashlib
 import math
 
 from cluster import WAIT_TIMEOUT, wait_for
@@ -74,3 +75,10 @@ class Group:
             for value in work.values:
                 expect(value > latest.get(work.shard, 0), f"COUNTED TWICE: shard {work.shard} got {value} after {latest.get(work.shard)}")
                 latest[work.shard] = value
+
+
+def shares(group, count, limits):
+    """Deals the shards round-robin to the workers, in the order of their ranks. `limits` has the limit of each name."""
+    ranked = sorted(limits, key=lambda name: hashlib.sha256(f"{group}/workers/{name}".encode()).digest())
+    turns = [name for turn in range(count) for name in ranked if turn < limits[name]][:count]
+    return {name: turns.count(name) for name in limits}

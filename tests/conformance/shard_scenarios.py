@@ -3,7 +3,7 @@
 The default ttl is an hour, so no expiry can hide a missing release. A lock-delay of an hour shows an abandoned shard.
 """
 
-from cluster import WAIT_TIMEOUT, wait_for
+from cluster import RULES, WAIT_TIMEOUT, replace_file, wait_for
 from driver import HOUR, TTL, expect
 from group import Group
 from relay import RESPONSES
@@ -210,6 +210,8 @@ def a_healthy_worker_takes_the_share_of_one_whose_work_always_fails(testbed):
     broken = group.start(driver, "broken", work="fail")
     wait_for(lambda: len(healthy.work()) == 6, "the healthy worker to take over")
     group.wait_for_shares({healthy: 4, broken: 0})
+    expect(testbed.cluster.get(broken.resource)["lease"]["note"] == "shards=4 capacity=0", "the note must have the capacity")
+    expect(driver.stats()["ready_workers"] == 1, "a worker whose work always fails must not be ready")
     attempts = len(broken.work())
     wait_for(lambda: len(broken.work()) > attempts, "the broken worker's next attempt", WAIT_TIMEOUT + 30)
 
@@ -220,7 +222,7 @@ def a_worker_with_a_full_quota_offers_its_share_to_the_others_and_keeps_trying(t
     cluster.run("cluster", "set", "claims_per_client_max", "3")
     worker = group.start(testbed.start_driver(), "a")
     group.wait_for_shares({worker: 2})
-    wait_for(lambda: cluster.get(worker.resource)["lease"]["note"] == "shards=4 failing", "the word `failing`")
+    wait_for(lambda: cluster.get(worker.resource)["lease"]["note"] == "shards=4 capacity=2", "the lower capacity")
     cluster.run("cluster", "set", "claims_per_client_max", "5")
     group.wait_for_shares({worker: 4})
 
@@ -235,3 +237,54 @@ def a_revoked_shard_or_worker_stops_and_starts_again_with_a_new_token(testbed):
         wait_for(lambda: len(worker.work()) >= starts, "new work")
         group.wait_for_shares({worker: 2})
         group.expect_starts(starts)
+
+
+def wait_for_stats(driver, **fields):
+    wait_for(lambda: fields.items() <= driver.stats().items(), f"the stats {fields}")
+
+
+@scenario(62)
+def work_that_ignores_its_notice_loses_its_shard_after_the_stop_timeout(testbed):
+    group, driver = Group(testbed, "orders", 2), testbed.start_driver()
+    stuck = group.start(testbed.start_driver(), "stuck", work="hang", ttl=TTL, stop_timeout=1_000)
+    group.wait_for_shares({stuck: 2})
+    other = group.start(driver, "other")
+    wait_for_stats(stuck.driver, running_shards=1, idle_shards=1)
+    group.wait_for_shares({stuck: 1, other: 1})
+    stuck.wait_for_warning("has not stopped within")
+    wait_for_stats(stuck.driver, running_shards=1, idle_shards=0, losses=1)
+    group.expect_starts(3)
+
+
+@scenario(63, is_secure=True)
+def a_worker_that_loses_its_permissions_keeps_its_shards_and_leaves_the_rest_to_the_others(testbed):
+    cluster, group = testbed.cluster, Group(testbed, "orders", 6)
+    tls = lambda name: {"CA": cluster.certs / "ca.pem", "CERT": cluster.certs / f"{name}.pem", "KEY": cluster.certs / f"{name}.key"}
+    denied, driver = group.start(testbed.start_driver(**tls("worker")), "denied"), testbed.start_driver(**tls("operator"))
+    stays, leaves = group.start(driver, "stays"), group.start(driver, "leaves")
+    group.wait_for_shares({denied: 2, stays: 2, leaves: 2})
+    starts = len(group.work())
+
+    [access] = cluster.access.values()
+    replace_file(access, RULES.replace('"orders", "orders/workers/", ', ""))
+    wait_for(lambda: not cluster.token(denied.resource), "the worker to release its own lease")
+    wait_for_stats(denied.driver, running_shards=2, ready_workers=0)
+    leaves.leave().succeeds()
+    group.wait_for_shares({denied: 2, stays: 4})
+    replace_file(access, RULES)
+    group.wait_for_shares({denied: 3, stays: 3})
+    group.expect_starts(starts + 3)
+
+
+@scenario(64)
+def shards_without_an_owner_are_reported_until_a_worker_takes_them(testbed):
+    group, driver = Group(testbed, "orders", 5), testbed.start_driver()
+    wait_for_stats(driver, running_shards=0, idle_shards=0, unowned_shards=0, ready_workers=0)
+    small = group.start(driver, "small", at_most=2)
+    wait_for_stats(driver, running_shards=2, idle_shards=0, unowned_shards=3, ready_workers=1)
+    small.wait_for_warning("have no owner")
+    large = group.start(driver, "large")
+    wait_for_stats(driver, running_shards=5, unowned_shards=0, ready_workers=2)
+    for worker in small, large:
+        worker.leave().succeeds()
+    wait_for_stats(driver, running_shards=0, unowned_shards=0, ready_workers=0)

@@ -23,7 +23,7 @@ from pathlib import Path
 import testkit
 from cluster import WAIT_TIMEOUT, wait_for
 from driver import HOUR, TTL, expect
-from group import Group
+from group import Group, shares
 from scenarios import kill_leader
 from testbed import Testbed
 
@@ -60,17 +60,19 @@ class ShardBenchmark:
         driver.send("close").succeeds()
         return statistics.median(times)
 
+    def shares(self):
+        by_name = shares("orders", self.options.shards, {worker.name: self.options.shards for worker in self.workers})
+        return {worker: by_name[worker.name] for worker in self.workers}
+
     def settle(self, moves):
         """Waits for even shares. Fails unless exactly `moves` shards have started since the last call."""
-        share, rest = divmod(self.options.shards, len(self.workers))
-        shares = {worker: share + (rank < rest) for rank, worker in enumerate(self.workers)}
-        self.group.wait_for_shares(shares, WAIT_TIMEOUT + self.options.ttl / 1000)
+        self.group.wait_for_shares(self.shares(), WAIT_TIMEOUT + self.options.ttl / 1000)
         self.starts += moves
         self.group.expect_starts(self.starts)
 
     def add(self, worker):
         self.workers.append(worker)
-        self.settle(self.options.shards // len(self.workers))
+        self.settle(self.shares()[worker])
 
     def join(self, name):
         self.add(self.group.start(self.testbed.start_driver(next(self.commands)), name))
@@ -120,12 +122,12 @@ class ShardBenchmark:
             stopped_at[work.shard] = work.stopped_at
         self.moves += len(idle)
         times = [statistics.median(idle), max(idle)] if idle else []
-        shares = [len(worker.running()) for worker in self.workers]
+        sizes = [len(worker.running()) for worker in self.workers]
         print(
             ROW.format(
                 event,
                 len(idle),
-                f"{min(shares)}-{max(shares)}",
+                f"{min(sizes)}-{max(sizes)}",
                 " / ".join(f"{it * 1000:.1f}" for it in times),
                 "" if is_fault else " / ".join(f"{it / self.commit:.1f}" for it in times),
                 f"{max(idle) * 1000 - self.options.ttl:+.0f}" if is_fault else "",

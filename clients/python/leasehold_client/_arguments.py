@@ -157,8 +157,12 @@ class Request:
 class ShardsRequest(Request):
     """The validated arguments of `run_shards`."""
 
-    def __init__(self, group: str, count: int, worker: str, at_most: int | None, options: Options) -> None:
+    def __init__(
+        self, group: str, count: int, worker: str, at_most: int | None, stop_timeout: object, options: Options
+    ) -> None:
         super().__init__(options)
+        no_limit = "seconds or a timedelta, or math.inf for no limit"
+        self.stop_timeout = seconds("stop_timeout", stop_timeout, no_limit)
         self.group = text("group", group)
         self.count = integer("count", count, 1, 1_000_000)
         self.worker = text("worker", worker)

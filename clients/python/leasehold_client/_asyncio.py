@@ -102,6 +102,7 @@ class AsyncClient(BaseClient):
         lock_delay: Duration = 0,
         note: str = "",
         at_most: int | None = None,
+        stop_timeout: Duration = 300,
         stop: asyncio.Event | None = None,
     ) -> None:
         """Runs the `async def` function `work` in a new task for each shard of this worker. See `Client.run_shards`.
@@ -109,13 +110,16 @@ class AsyncClient(BaseClient):
         A cancellation makes the worker leave, as `stop` does. The work is asked to stop, not cancelled, so it can
         still save its state. A second cancellation ends the wait, and releases no shard whose work still runs.
 
+        If the event loop is blocked for a third of the ttl, the worker releases the shards whose tasks have not
+        started. It claims no more until the loop runs again.
+
         Await this call before the main task ends, because `asyncio.run` then cancels all tasks, including the
         shards' tasks. It also does so after SystemExit, a second Ctrl-C, or any Ctrl-C in Python 3.10. Cancelled work
         counts as failed. So for a clean shutdown, set `stop` from a signal handler.
         """
         _shards.check_arguments(work, stop, is_async=True)
         options = Options(ttl=ttl, notice=notice, lock_delay=lock_delay, note=note)
-        request = ShardsRequest(group, count, worker, at_most, options)
+        request = ShardsRequest(group, count, worker, at_most, stop_timeout, options)
         await _shards.run_tasks(self._native.shards(request), AsyncShard, work, stop)
 
     async def get(self, resource: str) -> list[Holder]:

@@ -124,6 +124,7 @@ class Client(BaseClient):
         lock_delay: Duration = 0,
         note: str = "",
         at_most: int | None = None,
+        stop_timeout: Duration = 300,
         stop: threading.Event | None = None,
     ) -> None:
         """Joins a group of workers, and calls `work` in a new thread for each shard that this worker gets.
@@ -136,7 +137,8 @@ class Client(BaseClient):
 
         The workers share the shards evenly. Before a shard moves, its work is told to stop and must return. If the work
         raises or returns too early, that is logged to "leasehold_client". The shard then starts again after a
-        backoff of 1 to 30 s. Outages are logged there too, and do not end this call.
+        backoff of 1 to 30 s. After repeated failures, healthy workers take over. Outages are logged there too, and do
+        not end this call. After the first join, neither do refusals. `stats` counts idle shards, and ready workers.
 
         The worker leaves when `stop` is set, and before any exception propagates, such as KeyboardInterrupt or
         SystemExit. It asks all work to stop, waits for it, and releases the shards. A second interrupt ends this
@@ -149,17 +151,19 @@ class Client(BaseClient):
             worker: This worker's name. It must be unique in the group, and should stay the same after a restart.
             ttl, notice, lock_delay, note: As for `acquire`, for the lease of each shard.
             at_most: The maximum number of shards for this worker. With too few workers, shards then stay idle.
+            stop_timeout: How long work may run after its stop notice. The client then stops renewing, so the shard is
+                lost within its ttl, and another worker can take it. `math.inf` turns the limit off.
             stop: An event that makes the worker leave. A signal handler may set it.
 
         Raises:
-            Refused: The cluster refused, for example because of a missing permission.
+            Refused: The cluster refused the first join, for example because of a missing permission.
             Error: The client was closed. That abandons the shards immediately, so set `stop` and wait first.
             RuntimeError: A thread could not start. Raise the system's limit, or pass `at_most`.
             ValueError: An argument is not allowed, or the group runs with another `count`.
         """
         _shards.check_arguments(work, stop, is_async=False)
         options = Options(ttl=ttl, notice=notice, lock_delay=lock_delay, note=note)
-        request = ShardsRequest(group, count, worker, at_most, options)
+        request = ShardsRequest(group, count, worker, at_most, stop_timeout, options)
         _shards.run_threads(self._native.shards(request), Shard, work, stop)
 
     def get(self, resource: str) -> list[Holder]:

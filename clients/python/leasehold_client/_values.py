@@ -58,6 +58,12 @@ class Stats:
         failed_renewals: The number of renewals that got an error or no response in time, per lease and attempt.
         wait_time: The total duration of the acquires that have ended, with any result, in seconds.
         min_remaining: The smallest remaining validity of the held leases, in seconds. None if there is no lease.
+        running_shards: The number of shards of `run_shards` whose work runs, and has no stop notice.
+        idle_shards: The number of this client's shards that make no progress: their work has failed and waits for its
+            restart, or ignores its stop notice.
+        unowned_shards: The number of shards that have no owner, in the groups of this client's workers. It can be 10 s old.
+        ready_workers: The number of this client's workers that are members of their groups, and can run a shard. For a
+            readiness probe.
     """
 
     held: int
@@ -67,6 +73,10 @@ class Stats:
     failed_renewals: int
     wait_time: float
     min_remaining: float | None
+    running_shards: int = 0
+    idle_shards: int = 0
+    unowned_shards: int = 0
+    ready_workers: int = 0
 
 
 @dataclass(frozen=True)

@@ -91,7 +91,7 @@ impl Request {
 }
 
 /// The fields of `Stats` in Python.
-type Stats = (u64, u64, u64, u64, u64, f64, Option<f64>);
+type Stats = (u64, u64, u64, u64, u64, f64, Option<f64>, u64, u64, u64, u64);
 
 /// Name, token, note, slot, and whether the lease is revoked.
 type Holder = (String, u64, String, Option<u32>, bool);
@@ -156,18 +156,20 @@ impl Client {
     }
 
     fn stats(&self) -> PyResult<Stats> {
-        let library::Stats {
-            held,
-            waiting,
-            grants,
-            losses,
-            failed_renewals,
-            wait_time,
-            min_remaining,
-            ..
-        } = self.0.get()?.client.stats();
-        let min_remaining = min_remaining.as_ref().map(Duration::as_secs_f64);
-        Ok((held, waiting, grants, losses, failed_renewals, wait_time.as_secs_f64(), min_remaining))
+        let stats = self.0.get()?.client.stats();
+        Ok((
+            stats.held,
+            stats.waiting,
+            stats.grants,
+            stats.losses,
+            stats.failed_renewals,
+            stats.wait_time.as_secs_f64(),
+            stats.min_remaining.as_ref().map(Duration::as_secs_f64),
+            stats.running_shards,
+            stats.idle_shards,
+            stats.unowned_shards,
+            stats.ready_workers,
+        ))
     }
 
     fn close(&self) -> PyResult<Call> {

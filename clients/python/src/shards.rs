@@ -1,11 +1,13 @@
 //! The worker of `run_shards`.
 //!
-//! A granted shard stays here until its own thread or task takes it. So an interrupt between the
-//! grant and the start of the work cannot leave a shard behind.
+//! A shard is only an offer until its own thread or task takes it. So the worker notices a blocked
+//! event loop, and an interrupt before the start of the work cannot leave a shard behind.
 
+use std::collections::VecDeque;
 use std::mem;
 use std::sync::Arc;
 
+use leasehold_client::internal::{Offer, next_offer};
 use leasehold_client::{self as library, Error};
 use parking_lot::Mutex;
 use pyo3::prelude::*;
@@ -27,6 +29,7 @@ pub(crate) struct ShardsRequest {
     lock_delay: f64,
     note: String,
     at_most: Option<u32>,
+    stop_timeout: f64,
 }
 
 #[pyclass(frozen)]
@@ -35,14 +38,15 @@ pub(crate) struct Shards(Local<Arc<Worker>>);
 struct Worker {
     shards: library::Shards,
     shared: Arc<Shared>,
-    /// The shards whose work has not started. Only threads with the GIL lock it.
-    granted: Mutex<Vec<library::Shard>>,
+    /// The offers whose threads or tasks have not started, oldest first.
+    offers: Mutex<VecDeque<Offer>>,
 }
 
 impl Shards {
     pub(crate) fn start(shared: Arc<Shared>, request: ShardsRequest) -> PyResult<Self> {
         let mut builder = (shared.client.shards(&request.group, request.count, &request.worker))
             .lock_delay(duration(request.lock_delay))
+            .stop_timeout(duration(request.stop_timeout))
             .note(&request.note);
         if let Some(ttl) = request.ttl {
             builder = builder.ttl(duration(ttl));
@@ -55,7 +59,7 @@ impl Shards {
         }
         let _entered = Process::current()?.runtime.enter();
         let shards = builder.start().map_err(to_python)?;
-        let worker = Worker { shards, shared, granted: Mutex::default() };
+        let worker = Worker { shards, shared, offers: Mutex::default() };
         Ok(Self(Local::new(Arc::new(worker))))
     }
 }
@@ -67,18 +71,19 @@ impl Shards {
     fn wait_grant(&self, seconds: f64) -> PyResult<Call> {
         let worker = Arc::clone(self.0.get()?);
         Ok(Call::new(async move {
-            let Ok(next) = timeout(duration(seconds), worker.shards.next()).await else {
+            let Ok(next) = timeout(duration(seconds), next_offer(&worker.shards)).await else {
                 return Ok(false);
             };
-            worker.granted.lock().push(next?.ok_or(Error::Closed)?);
+            worker.offers.lock().push_back(next?.ok_or(Error::Closed)?);
             Ok::<_, Failure>(true)
         }))
     }
 
-    /// Takes a granted shard. `None` if the worker is leaving.
+    /// Takes a granted shard. `None` if the worker has withdrawn it.
     fn take(&self) -> Option<(Shard, Lease)> {
         let worker = self.0.own()?;
-        let shard = worker.granted.lock().pop()?;
+        let offer = worker.offers.lock().pop_front()?;
+        let shard = offer.accept()?;
         let lease = Lease::of_shard(&shard, Arc::clone(&worker.shared));
         Some((Shard { number: shard.number(), running: Local::new(Some(shard).into()) }, lease))
     }
@@ -87,13 +92,6 @@ impl Shards {
     fn leave(&self) -> PyResult<Call> {
         let worker = Arc::clone(self.0.get()?);
         drop(worker.shards.leave());
-        for unused in worker.granted.lock().drain(..) {
-            // Wait for the stop notice, because finishing earlier would count as a failure.
-            Process::current()?.runtime.spawn(async move {
-                unused.notice().await;
-                unused.finish();
-            });
-        }
         Ok(Call::new(async move { worker.shards.leave().await.map_err(Failure::from) }))
     }
 }

@@ -1,14 +1,17 @@
 """Runs the Python programs of the documents exactly as they are written there."""
 
 import os
+import signal
 import sys
 import textwrap
+from contextlib import closing
+from http.client import HTTPConnection
 
 import pytest
 from leasehold_client import Mutation, Store
 
 from servers import recipe_statements, start_primary
-from testkit import Process, attempt, blocks, run, wait_for
+from testkit import Process, attempt, blocks, free_port, run, wait_for
 
 GUIDE = "../clients/python/README.md"
 
@@ -30,7 +33,7 @@ def test_the_examples_run_and_pass_strict_type_checking(directory):
     for number, example in enumerate(sorted(examples)):
         (directory / f"example_{number}.py").write_text(example)
         run(sys.executable, f"example_{number}.py", cwd=directory)
-    for file in ("consumer.py", "async_consumer.py", "owner.py"):
+    for file in ("consumer.py", "async_consumer.py", "owner.py", "readiness.py", "names.py", "poison.py", "count.py"):
         copy_recipe(directory, file)
     run(sys.executable, "-m", "mypy", "--strict", "--cache-dir", f"{sys.prefix}/mypy", ".", cwd=directory)
 
@@ -96,6 +99,78 @@ def test_a_shard_consumer_resumes_from_its_saved_position_and_exits_on_sigterm(c
     consumer.terminate()
     consumer.finish()
     assert store.get("orders#0", "total") == b"1050" and not client.list("orders")
+
+
+def test_the_readiness_probe_passes_once_a_worker_has_its_name_from_the_semaphore(client, cluster, directory, start):
+    copy_recipe(directory, "readiness.py")
+    copy_recipe(directory, "names.py")
+    port = free_port()
+
+    def probe():
+        with closing(HTTPConnection("127.0.0.1", port)) as connection:
+            connection.request("GET", "/")
+            return connection.getresponse().status
+
+    with client.acquire("orders-names", slots=1):
+        worker = start(f"""
+            import names, readiness
+            signal.signal(signal.SIGINT, signal.default_int_handler)
+            readiness.serve_readiness(client := Client(), ("127.0.0.1", {port}))
+            print("serving")
+            names.run_worker(client, lambda shard: shard.wait_notice(), 1)
+        """)
+        worker.expect("serving")
+        assert probe() == 503
+    wait_for(lambda: probe() == 200 and client.get("orders#63"), "a ready worker", worker)
+    assert client.get("orders#63")[0].name == "worker-0"
+    [name] = client.get("orders-names")
+    cluster.run("force-release", "orders-names", "--token", name.token, "--reason", "test")
+    wait_for(lambda: client.get("orders-names") and client.get("orders#63"), "a new lease for the name", worker)
+    worker.send_signal(signal.SIGINT)
+    wait_for(lambda: not client.list("orders"), "the worker to leave")
+
+
+def test_only_the_shard_whose_record_kills_the_process_is_skipped(directory, resource, start):
+    copy_recipe(directory, "poison.py")
+    source = """
+        import logging, poison
+        logging.basicConfig(stream=sys.stdout)
+        def work(shard):
+            data = Store(timeout=60).fenced(shard.lease)
+            def step():
+                position = int(data.get("position") or 0)
+                if (shard.number, position) == (1, 2):
+                    os._exit(9)
+                data.put("position", str(position + 1))
+            poison.work(shard, data, step)
+        Client().run_shards(resource, 3, work, worker="a", ttl=2)
+    """
+    for crashes in range(9):
+        worker = start(source, f"worker_{crashes}")
+        wait_for(lambda: worker.poll() is not None or "is skipped" in worker.output(), "a crash, or a skipped shard")
+        if worker.poll() is None:
+            break
+    positions = lambda: [int(Store(timeout=60).get(f"{resource}#{shard}", "position") or 0) for shard in range(3)]
+    before = positions()
+    wait_for(lambda: positions()[0] > before[0] and positions()[2] > before[2], "the other shards to advance", worker)
+    assert 1 <= crashes <= 3 and positions()[1] == 2 and "shard 1 is skipped" in worker.output()
+
+
+def test_a_worker_refuses_data_that_was_saved_with_another_shard_count(client, directory, start):
+    copy_recipe(directory, "count.py")
+    source = """
+        import count
+        def work(shard):
+            if shard.number == 0:
+                os.kill(os.getpid(), signal.SIGINT)
+            shard.wait_notice()
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        run = lambda shards: count.run_worker(Client(), Store(timeout=60), shards, work, "a")
+        raises(KeyboardInterrupt, lambda: run(24))
+        print(raises(RuntimeError, lambda: run(32)))
+        raises(KeyboardInterrupt, lambda: run(24))
+    """
+    assert "has 24 shards, not 32" in start(source).finish()
 
 
 def test_a_scheduled_job_runs_once_although_one_timer_fires_late(directory, client, start):

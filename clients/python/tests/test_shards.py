@@ -84,6 +84,27 @@ def test_a_worker_leaves_its_group_if_a_thread_cannot_start(client, monkeypatch,
     assert not client.list(resource)
 
 
+def test_a_worker_with_a_blocked_event_loop_gives_new_shards_back_until_the_loop_runs(client, resource):
+    async def main():
+        stop, started, rival = asyncio.Event(), asyncio.Queue(), client.acquire(resource, slots=2)
+
+        async def work(shard):
+            started.put_nowait(shard.number)
+            await shard.wait_notice()
+
+        worker = asyncio.create_task(AsyncClient().run_shards(resource, 2, work, worker="a", ttl=6, stop=stop))
+        assert await started.get() == 1
+        # These calls block the event loop.
+        rival.release()
+        note = lambda: client.get(f"{resource}/workers/a")[0].note
+        wait_for(lambda: note() == "shards=2 capacity=1" and not client.get(f"{resource}#0"), "the release of the shard")
+        assert await started.get() == 0
+        stop.set()
+        await worker
+
+    asyncio.run(asyncio.wait_for(main(), 120))
+
+
 def test_a_worker_refuses_a_callback_of_the_wrong_type(client, resource):
     with pytest.raises(TypeError, match="use AsyncClient.run_shards"):
         client.run_shards(resource, 1, partial(asyncio.sleep, 0), worker="a")

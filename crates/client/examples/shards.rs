@@ -16,6 +16,7 @@ use std::process::Stdio;
 use std::time::Duration;
 use std::{env, fs};
 
+use futures_util::TryFutureExt;
 use leasehold_client::{Client, Entry, Mutation, Shard, StoreClient};
 use tokio::process::{Child, Command};
 use tokio::signal::ctrl_c;
@@ -29,29 +30,14 @@ const SHARDS: u32 = 12;
 /// Runs one task for each shard of this worker. After SIGINT, hands the shards over and returns.
 async fn worker(name: &str) -> Result {
     let (client, store) = (Client::from_env()?, StoreClient::from_env()?);
-    let shards = client.shards(GROUP, SHARDS, name).ttl(Duration::from_secs(3)).start()?;
-    let start_tasks = async {
-        while let Some(shard) = shards.next().await? {
-            let store = store.clone();
-            tokio::spawn(async move {
-                match consume(&shard, &store).await {
-                    Ok(()) => shard.finish(),
-                    // Dropping the shard reports the failure. A worker then starts the shard again.
-                    Err(error) => eprintln!("  shard {}: {error}", shard.number()),
-                }
-            });
-        }
-        Ok(())
-    };
-    tokio::select! {
-        result = start_tasks => result,
-        Ok(()) = ctrl_c() => Ok(shards.leave().await?),
-    }
+    let worker = client.shards(GROUP, SHARDS, name).ttl(Duration::from_secs(3));
+    let work = |shard| consume(shard, store.clone()).inspect_err(|error| eprintln!("  {error}"));
+    Ok(worker.run(work, ctrl_c()).await?)
 }
 
 /// Counts the records of one partition, from the position that the last owner has saved.
-async fn consume(shard: &Shard, store: &StoreClient) -> Result {
-    let data = store.fenced(shard);
+async fn consume(shard: Shard, store: StoreClient) -> Result {
+    let data = store.fenced(&shard);
     // After this fenced read, the store refuses the writes of all earlier owners.
     let mut position = number(data.get("position").await?)?;
     let mut count = number(data.get("count").await?)?;

@@ -231,6 +231,9 @@ pub enum LostReason {
     /// The validity ran out after [`max_hold`](crate::AcquireBuilder::max_hold).
     #[error("it has reached its max_hold")]
     MaxHold,
+    /// The validity ran out after a shard's [`stop_timeout`](crate::ShardsBuilder::stop_timeout).
+    #[error("its work has not stopped within stop_timeout")]
+    StopTimeout,
     /// The validity ran out after an operator had revoked the lease.
     #[error("an operator revoked it")]
     Revoked,

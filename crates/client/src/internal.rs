@@ -14,6 +14,8 @@ use crate::lease::client::Client;
 use crate::lease::guard::LeaseGuard;
 pub use crate::lease::validity::{Validity, valid_until_from_response};
 pub use crate::random::Random;
+pub use crate::recipes::shards::Offer;
+use crate::recipes::shards::Shards;
 use crate::store::client::StoreClient;
 use crate::transport::channels::Link;
 use crate::transport::identity::Purpose;
@@ -104,6 +106,14 @@ pub fn expected_loss(lease: &LeaseGuard) -> Loss {
 /// stop reason.
 pub fn report_interruption(lease: &LeaseGuard) -> Option<Loss> {
     lease.lease().view.report_interruption()
+}
+
+/// Like [`Shards::next`], but the shard counts as started only when its offer is accepted.
+///
+/// # Errors
+/// As for `next`.
+pub async fn next_offer(shards: &Shards) -> Result<Option<Offer>, Error> {
+    shards.next_offer().await
 }
 
 /// Fails with `WRONG_DATABASE` if the client's stores do not all use the same database.

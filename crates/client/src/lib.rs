@@ -46,7 +46,7 @@
 //!
 //! * A read-write lock: [`AcquireBuilder::shared`].
 //! * A semaphore: [`AcquireBuilder::slots`].
-//! * Many shards, spread over a few workers: [`Client::shards`].
+//! * Many shards, spread over a few workers: [`Client::run_shards`].
 //! * An election: [`Client::campaign`] and [`Client::observe`].
 //! * Several resources: [`Client::acquire_all`].
 //! * A job that many hosts start and one completes: [`FencedStore::once`].

@@ -30,6 +30,7 @@ mod table;
 mod terms;
 mod text;
 mod unknown_error;
+mod worker_note;
 
 pub use bad_field::{BadField, within};
 pub use caller::{Caller, ConnectionTag, Source};
@@ -57,3 +58,4 @@ pub use table::{Codes, GrpcStatus, Metadata, MetadataLookup, exit_code};
 pub use terms::{ClaimOptions, LeaseInLockDelay, LeaseKind, SlotCount};
 pub use text::{check_text, from_hex};
 pub use unknown_error::UnknownError;
+pub use worker_note::{WorkerNote, group_of_worker};

@@ -72,6 +72,10 @@ impl Driver {
                     "failed_renewals": stats.failed_renewals,
                     "wait_time": stats.wait_time.as_millis(),
                     "min_remaining": stats.min_remaining.map(|time| time.as_millis()),
+                    "running_shards": stats.running_shards,
+                    "idle_shards": stats.idle_shards,
+                    "unowned_shards": stats.unowned_shards,
+                    "ready_workers": stats.ready_workers,
                 }));
             }
             "should_stop" => return Ok(json!({"should_stop": guard().should_stop()})),
@@ -119,21 +123,13 @@ impl Driver {
                 "lock_delay" => builder.lock_delay(duration(value)),
                 "note" => builder.note(text(value)),
                 "at_most" => builder.at_most(number(value)),
+                "stop_timeout" => builder.stop_timeout(duration(value)),
                 _ => builder,
             };
         }
         let store = (request["work"] == "count").then(StoreClient::from_env).transpose()?;
-        let shards = builder.start()?;
-        loop {
-            tokio::select! {
-                shard = shards.next() => {
-                    let Some(shard) = shard? else { return Ok(()) };
-                    tokio::spawn(work(shard, request.clone(), store.clone()));
-                }
-                // The worker starts leaving, and `next` reports when it has left.
-                () = claim.cancel.notified() => drop(shards.leave()),
-            }
-        }
+        let work = |shard| work(shard, request.clone(), store.clone());
+        builder.run(work, claim.cancel.notified()).await
     }
 
     fn observe(&self, request: &Value) {
@@ -167,7 +163,11 @@ impl Driver {
     }
 }
 
-async fn work(shard: Shard, request: Value, store: Option<StoreClient>) {
+async fn work(
+    shard: Shard,
+    request: Value,
+    store: Option<StoreClient>,
+) -> Result<(), &'static str> {
     let emit = |mut event: Value| {
         event["of"] = request["id"].clone();
         event["shard"] = shard.number().into();
@@ -190,9 +190,7 @@ async fn work(shard: Shard, request: Value, store: Option<StoreClient>) {
         (kind, _) => kind == "return",
     };
     emit(json!({"event": "stopped"}));
-    if has_succeeded {
-        shard.finish();
-    }
+    has_succeeded.then_some(()).ok_or("the work has failed")
 }
 
 async fn count(shard: &Shard, store: &StoreClient, emit: impl Fn(Value)) -> Result<(), Error> {

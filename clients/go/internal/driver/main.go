@@ -26,6 +26,7 @@ type request struct {
 	TTL, Wait, Notice, Duration time.Duration // in milliseconds
 	LockDelay                   time.Duration `json:"lock_delay"`
 	MaxHold                     time.Duration `json:"max_hold"`
+	StopTimeout                 time.Duration `json:"stop_timeout"`
 	HoldAtLeast                 time.Duration `json:"hold_at_least"`
 }
 
@@ -142,7 +143,8 @@ func stats() object {
 	s := client.Stats()
 	fields := object{
 		"held": s.Held, "waiting": s.Waiting, "grants": s.Grants, "losses": s.Losses, "failed_renewals": s.FailedRenewals,
-		"wait_time": s.WaitTime.Milliseconds(), "min_remaining": nil,
+		"wait_time": s.WaitTime.Milliseconds(), "min_remaining": nil, "running_shards": s.RunningShards,
+		"idle_shards": s.IdleShards, "unowned_shards": s.UnownedShards, "ready_workers": s.ReadyWorkers,
 	}
 	if s.Held > 0 {
 		fields["min_remaining"] = s.MinRemaining.Milliseconds()

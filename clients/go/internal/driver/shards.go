@@ -18,6 +18,7 @@ func runShards(ctx context.Context, r request) {
 	o := r.options()
 	options := leasehold.ShardOptions{
 		TTL: o.TTL, Notice: o.Notice, LockDelay: o.LockDelay, Note: o.Note, AtMost: r.AtMost,
+		StopTimeout: r.StopTimeout * time.Millisecond,
 	}
 	answer(r, object{}, client.RunShards(ctx, r.Resource, r.Slots, r.Worker, options, r.work))
 }

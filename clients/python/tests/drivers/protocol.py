@@ -32,6 +32,8 @@ def options(request: Message) -> Message:
 
 def shards_options(request: Message) -> Message:
     given = options(request) | {"worker": request["worker"], "at_most": request.get("at_most")}
+    if "stop_timeout" in request:
+        given["stop_timeout"] = request["stop_timeout"] / 1000
     return {"group": given.pop("resource"), "count": given.pop("slots")} | given
 
 

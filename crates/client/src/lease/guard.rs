@@ -56,16 +56,23 @@ impl LeaseGuard {
     pub(crate) fn deliver(&self, max_hold: Option<Duration>) {
         let HeldLease { key, fenced_as, token, view, .. } = &*self.lease;
         view.start_monitoring(LeaseLabel { key: *key, resource: fenced_as.clone(), token: *token });
-        let Some(max_hold) = max_hold else { return };
-        let end = Moment::new(self.client.config().clock.read(), max_hold);
-        self.lease.view.hold_until(end);
+        max_hold.into_iter().for_each(|limit| self.limit_hold(limit, LostReason::MaxHold));
+    }
+
+    /// Stops renewing after `limit`. The lease is then lost for this reason.
+    fn limit_hold(&self, limit: Duration, reason: LostReason) {
+        let end = Moment::new(self.client.config().clock.read(), limit);
+        self.lease.view.hold_until(end, reason);
         self.client.session().end(EndRequest::RenewUntil(self.lease.key, end));
     }
 
-    /// Gives a stop notice now, but keeps renewing. `trouble` is the problem of the shard's worker,
-    /// or `None` for a normal hand-over.
-    pub(crate) fn give_notice(&self, trouble: Option<Arc<str>>) {
+    /// Gives a stop notice now, but keeps renewing for `stop_timeout`. `trouble` is the problem of
+    /// the shard's worker, or `None` for a normal hand-over.
+    pub(crate) fn give_notice(&self, trouble: Option<Arc<str>>, stop_timeout: Duration) {
         self.lease.view.give_notice(trouble);
+        if stop_timeout != Duration::MAX {
+            self.limit_hold(stop_timeout, LostReason::StopTimeout);
+        }
     }
 
     pub(crate) fn lease(&self) -> &Arc<HeldLease> {

@@ -48,6 +48,26 @@ pub struct Stats {
     pub wait_time: Duration,
     /// The smallest remaining validity of the held leases. `None` if there is none.
     pub min_remaining: Option<Duration>,
+    /// The number of [shards](crate::Client::shards) whose work runs, and has no stop notice.
+    pub running_shards: u64,
+    /// The number of this client's shards that make no progress: their work has failed and waits
+    /// for its restart, or ignores its stop notice.
+    pub idle_shards: u64,
+    /// The number of shards that have no owner, in the groups of this client's workers. It can be
+    /// 10 s old.
+    pub unowned_shards: u64,
+    /// The number of this client's workers that are members of their groups, and can run a shard.
+    /// For a readiness probe.
+    pub ready_workers: u64,
+}
+
+/// One worker's part of the [`Stats`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct WorkerStats {
+    pub(crate) running: u64,
+    pub(crate) idle: u64,
+    pub(crate) unowned: u64,
+    pub(crate) ready: u64,
 }
 
 /// Identifies a lease in the statistics and in the log.
@@ -137,6 +157,15 @@ impl Monitor {
     pub(crate) fn record_loss(&self, LeaseLabel { resource, token, .. }: &LeaseLabel, loss: &Loss) {
         self.state.lock().counters.losses += 1;
         tracing::error!(%resource, %token, "lease lost: {loss}");
+    }
+
+    /// Replaces one worker's part of the statistics.
+    pub(crate) fn update_worker(&self, old: WorkerStats, new: WorkerStats) {
+        let sums = &mut self.state.lock().counters;
+        sums.running_shards = sums.running_shards - old.running + new.running;
+        sums.idle_shards = sums.idle_shards - old.idle + new.idle;
+        sums.unowned_shards = sums.unowned_shards - old.unowned + new.unowned;
+        sums.ready_workers = sums.ready_workers - old.ready + new.ready;
     }
 
     pub(crate) fn count_failed_renewals(&self, count: u64) {

@@ -34,8 +34,8 @@ struct View {
     validity: Validity,
     /// How long before expiry the holder gets a stop notice.
     notice: Duration,
-    /// When `max_hold` expires.
-    hold_ends: Option<Moment>,
+    /// When `max_hold` or `stop_timeout` expires, and which of them it is.
+    hold_ends: Option<(Moment, LostReason)>,
     /// The state at the last read.
     state: LeaseState,
     /// The reason for the stop notice, unless it is for the hand-over of a shard.
@@ -50,8 +50,9 @@ struct View {
 }
 
 impl View {
-    fn is_hold_over(&self, now: &Reading) -> bool {
-        self.hold_ends.is_some_and(|end| end.has_come(now))
+    /// The reason for which renewals have stopped, if the hold is over.
+    fn hold_end(&self, now: &Reading) -> Option<LostReason> {
+        self.hold_ends.filter(|(end, _)| end.has_come(now)).map(|(_, reason)| reason)
     }
 
     fn loss(&self) -> Option<Loss> {
@@ -64,17 +65,17 @@ impl View {
     }
 
     fn state(&self, now: &Reading) -> LeaseState {
-        let is_hold_over = self.is_hold_over(now);
+        let hold_end = self.hold_end(now);
         let state = self.validity.state(now);
         match state.remaining() {
             _ if !self.state.may_act() => self.state,
-            Err(_) if is_hold_over => LeaseState::Lost { reason: LostReason::MaxHold },
+            Err(reason) => LeaseState::Lost { reason: hold_end.unwrap_or(reason) },
             Ok(remaining)
-                if self.state.should_stop() || is_hold_over || remaining <= self.notice =>
+                if self.state.should_stop() || hold_end.is_some() || remaining <= self.notice =>
             {
                 LeaseState::Stopping { remaining }
             }
-            _ => state,
+            Ok(_) => state,
         }
     }
 }
@@ -190,8 +191,8 @@ impl SharedView {
     }
 
     /// Sets the moment at which the holder gets a stop notice, even if renewals succeed.
-    pub(crate) fn hold_until(&self, end: Moment) {
-        self.view.lock().hold_ends = Some(end);
+    pub(crate) fn hold_until(&self, end: Moment, reason: LostReason) {
+        self.view.lock().hold_ends = Some((end, reason));
     }
 
     /// The moment until which the lease is or was valid.
@@ -228,10 +229,7 @@ impl SharedView {
     }
 
     fn expected_loss_of(&self, view: &View, now: &Reading) -> Loss {
-        let reason = match view.is_hold_over(now) {
-            true => LostReason::MaxHold,
-            false => view.validity.expiry_reason(),
-        };
+        let reason = view.hold_end(now).unwrap_or(view.validity.expiry_reason());
         Loss { reason, cause: self.cause_of(view, reason) }
     }
 

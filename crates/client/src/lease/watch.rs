@@ -163,29 +163,37 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub async fn watch(&self, prefix: &str, after: Option<Revision>) -> Result<Watch, Error> {
-        self.start_watch(prefix, false, after).await
+        self.start_watch(prefix, false, after, OnOutage::Retry).await
     }
 
-    /// Starts a watch. If `exact` is true, `prefix` is the whole resource name. An outage then ends
-    /// the watch after the request timeout, because an observer must report outages.
+    /// Starts a watch. If `exact` is true, `prefix` is the whole resource name.
     pub(crate) async fn start_watch(
         &self,
         prefix: &str,
         exact: bool,
         after: Option<Revision>,
+        on_outage: OnOutage,
     ) -> Result<Watch, Error> {
         let request = pb::WatchRequest { prefix: prefix.to_owned(), exact, after_revision: None };
         let cursor = Cursor::open(self, &request, after).await?;
         let started_after = cursor.after.unwrap_or_default();
-        let events = futures_util::stream::unfold(Some(cursor), |cursor| async move {
+        let events = futures_util::stream::unfold(Some(cursor), move |cursor| async move {
             let mut cursor = cursor?;
-            match cursor.next().await {
+            match cursor.next(on_outage).await {
                 Ok(event) => Some((Ok(event), Some(cursor))),
                 Err(error) => Some((Err(error), None)),
             }
         });
         Ok(Watch { events: Box::pin(events), started_after })
     }
+}
+
+/// What a watch does if it cannot reconnect within the request timeout.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OnOutage {
+    Retry,
+    /// End with the fault, for a caller that must not rely on old events.
+    End,
 }
 
 /// An open stream, and the position in it.
@@ -226,7 +234,7 @@ impl Cursor {
         Ok(Self { client, request, after, messages, events, covered })
     }
 
-    async fn next(&mut self) -> Result<WatchEvent, Error> {
+    async fn next(&mut self, on_outage: OnOutage) -> Result<WatchEvent, Error> {
         loop {
             for raw in self.events.by_ref() {
                 let revision = Some(Revision(raw.revision));
@@ -244,14 +252,14 @@ impl Cursor {
                 Ok(Some(pb::WatchResponse { events, revision, .. })) => {
                     (self.events, self.covered) = (events.into_iter(), Revision(revision));
                 }
-                Ok(None) => self.resume(closed()).await?,
-                Err(status) => self.resume(on_open_stream(status)).await?,
+                Ok(None) => self.resume(closed(), on_outage).await?,
+                Err(status) => self.resume(on_open_stream(status), on_outage).await?,
             }
         }
     }
 
-    /// Reconnects after the stream failed with `error`, and keeps retrying during an outage.
-    async fn resume(&mut self, mut error: Error) -> Result<(), Error> {
+    /// Reconnects after the stream failed with `error`.
+    async fn resume(&mut self, mut error: Error, on_outage: OnOutage) -> Result<(), Error> {
         let CheckedConfig { runtime, random, .. } = self.client.config().clone();
         let (mut backoff, mut is_logged) = (Backoff::up_to(MAX_DELAY), false);
         while error.is_outage() {
@@ -262,7 +270,7 @@ impl Cursor {
                     *self = cursor;
                     return Ok(());
                 }
-                Err(error) if self.request.exact => return Err(error),
+                Err(error) if on_outage == OnOutage::End => return Err(error),
                 Err(error) => error,
             };
             if error.is_outage() && !std::mem::replace(&mut is_logged, true) {

@@ -12,7 +12,7 @@ use crate::error::Error;
 use crate::lease::acquire::AcquireBuilder;
 use crate::lease::client::Client;
 use crate::lease::guard::LeaseGuard;
-use crate::lease::watch::{Watch, WatchEvent, WatchEventKind};
+use crate::lease::watch::{OnOutage, Watch, WatchEvent, WatchEventKind};
 
 /// How long an observer pauses before it reads the election again.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -219,7 +219,8 @@ impl Observer {
             }
         }
         let (status, revision) = self.client.get_with_revision(&self.name).await?;
-        self.watch = Some(self.client.start_watch(&self.name, true, Some(revision)).await?);
+        let watch = self.client.start_watch(&self.name, true, Some(revision), OnOutage::End);
+        self.watch = Some(watch.await?);
         Ok(status.lease.and_then(|lease| match lease.standing {
             Standing::Held { token } if leads(lease.kind) => {
                 Some(Leader { token, holder: lease.holder, note: status.note })

@@ -99,7 +99,7 @@ async fn the_cause_of_a_loss_omits_what_happened_before_the_last_confirmed_renew
 async fn the_hand_over_of_a_shard_is_no_warning_and_no_stop_reason() {
     let (_cluster, client, _) = in_memory();
     let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
-    guard.give_notice(None);
+    guard.give_notice(None, Duration::MAX);
     assert_eq!((guard.should_stop(), guard.stop_reason()), (true, None));
     assert!(matches!(&log::lines("stop notice")[..], [line] if line.starts_with("INFO")));
 }
@@ -108,7 +108,7 @@ async fn the_hand_over_of_a_shard_is_no_warning_and_no_stop_reason() {
 async fn a_shard_that_stops_for_a_problem_of_its_worker_logs_that_problem() {
     let (_cluster, client, _) = in_memory();
     let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
-    guard.give_notice(Some("no route".into()));
+    guard.give_notice(Some("no route".into()), Duration::MAX);
     let [line] = &log::lines("stop notice")[..] else { panic!("not logged once") };
     assert!(line.starts_with("WARN") && line.contains("no route"), "{line}");
 }

@@ -680,7 +680,7 @@ async fn the_release_of_a_set_abandons_all_leases_if_one_has_a_stop_notice_or_is
         let view = &set[1].lease().view;
         match is_lost {
             true => _ = view.mark_lost(LostReason::BelowFloor { token: 1, floor: 2 }),
-            false => view.hold_until(crate::Moment::new(clock.read(), ms(0))),
+            false => view.hold_until(crate::Moment::new(clock.read(), ms(0)), LostReason::MaxHold),
         }
         assert_eq!(within(set.release()).await.is_err(), is_lost);
         let ends = cluster.ends();

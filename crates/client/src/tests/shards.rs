@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::{Problem, duration_from_std};
-use leasehold_types::{LimitReached, Refusal, ResourceName, WatchRefusal};
+use leasehold_types::{LimitReached, Refusal, WatchRefusal};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::support::fake_lease::FakeCluster;
 use super::support::{ManualClock, ms, within};
 use crate::lease::message::Command;
-use crate::{Client, Error, Shard, Shards, ShardsBuilder};
+use crate::{Client, Error, LostReason, Shard, Shards, ShardsBuilder};
 
 const TTL: Duration = Duration::from_secs(3);
 /// Longer than the reconnect of a watch.
@@ -46,6 +46,16 @@ impl Fixture {
     async fn share(&self) -> usize {
         sleep(RECONNECT).await;
         self.cluster.claims("orders").len()
+    }
+
+    /// The last note that the worker has set.
+    fn note(&self) -> String {
+        self.cluster.notes().pop().unwrap_or_default().0
+    }
+
+    fn shard_stats(&self) -> [u64; 3] {
+        let stats = self.client.stats();
+        [stats.running_shards, stats.idle_shards, stats.ready_workers]
     }
 
     /// The resources whose leases were abandoned.
@@ -88,7 +98,8 @@ async fn next(shards: &Shards) -> Shard {
 async fn the_share_follows_each_event_and_each_new_listing() {
     use pb::EventKind::{Expired, Granted, NoteSet, Queued, Released};
     let fixture = Fixture::new(vec![member(1, 12)]);
-    let (cluster, _shards) = (&fixture.cluster, fixture.worker(12).start().unwrap());
+    let (cluster, shards) = (&fixture.cluster, fixture.worker(12).start().unwrap());
+    let _shard = next(&shards).await;
     assert_eq!(fixture.share().await, 12);
     let compacted = Problem::from(WatchRefusal::NotRetained { asked: 7, oldest: 9 });
     for workers in [3, 2, 1] {
@@ -105,7 +116,8 @@ async fn the_share_follows_each_event_and_each_new_listing() {
         (Granted, 4, "shards=12", 6),
         (Granted, 5, "shards=12 at_most=2", 5),
         (Queued, 0, "shards=12", 5),
-        (NoteSet, 4, "shards=12 failing", 10),
+        (NoteSet, 4, "shards=12 capacity=0", 10),
+        (NoteSet, 4, "shards=12 capacity=1", 9),
         (NoteSet, 4, "shards=12", 5),
         (Expired, 5, "shards=12", 6),
         (Released, 4, "shards=12", 12),
@@ -119,6 +131,7 @@ async fn the_share_follows_each_event_and_each_new_listing() {
         cluster.next_watch(vec![Ok(pb::WatchResponse { events: vec![event], revision })]);
         assert_eq!(fixture.share().await, share, "{kind:?} {token} {note}");
     }
+    cluster.set_listed(vec![member(1, 12), member(5, 12)]);
     sleep(SETTLE).await;
     assert_eq!(fixture.share().await, 6, "it counts again without another event");
 }
@@ -162,7 +175,7 @@ async fn a_shard_is_released_after_its_work_and_skips_the_lock_delay_only_if_the
             assert_eq!((fixture.work_stopped(), lease.check().is_ok()), (Some(finishes), false));
             assert_eq!(fixture.abandoned(), if finishes { &[][..] } else { &["orders"] });
             let has_left = cause != "lost membership";
-            assert_eq!([cluster.is_free(OWN), cluster.is_free("orders")], [has_left; 2]);
+            assert_eq!([cluster.is_free(OWN), cluster.grants("orders") == 1], [has_left; 2]);
         }
     }
 }
@@ -172,7 +185,7 @@ async fn a_shard_has_the_workers_options_and_needs_no_lock_delay_if_it_was_never
     for leaves in [true, false] {
         let fixture = Fixture::new(vec![member(1, 2)]);
         let shards = fixture.worker(2).lock_delay(TTL).note("host:1").at_most(2).start().unwrap();
-        assert_eq!(fixture.share().await, 2);
+        sleep(TTL / 6).await;
         for (name, note, delay) in [("orders", "host:1", 3_000), (OWN, "shards=2 at_most=2", 0)] {
             let ask = fixture.cluster.claims(name).remove(0);
             assert_eq!((ask.holder.as_str(), ms(ask.ttl.as_ms())), ("1", TTL));
@@ -189,31 +202,73 @@ async fn a_shard_has_the_workers_options_and_needs_no_lock_delay_if_it_was_never
 }
 
 #[tokio::test(start_paused = true)]
-async fn work_that_ends_without_a_notice_backs_off_and_marks_the_worker_as_failing_for_a_while() {
+async fn work_that_ends_without_a_notice_backs_off_and_lowers_the_capacity_for_a_while() {
     let fixture = Fixture::new(vec![member(1, 1)]);
     let shards = fixture.worker(1).start().unwrap();
-    let sent_notes = || Vec::from_iter(fixture.cluster.notes().into_iter().map(|(note, _)| note));
-    let (mut shard, mut notes) = (next(&shards).await, Vec::new());
-    for backoffs in [&[1, 2, 4, 8, 16, 30, 30][..], &[1]] {
-        notes.push("shards=1 failing");
-        for &seconds in backoffs {
-            let ended = Instant::now();
-            if seconds == 1 {
-                shard.finish()
-            } else {
-                drop(shard)
-            }
-            shard = next(&shards).await;
-            assert_eq!((ended.elapsed().as_secs(), fixture.work_stopped()), (seconds, Some(false)));
-            assert_eq!(sent_notes(), notes);
+    let mut shard = next(&shards).await;
+    // The second failure starts the limit. It lasts until a second after the last backoff.
+    for seconds in [1, 2, 4, 8, 16] {
+        let ended = Instant::now();
+        if seconds == 1 {
+            shard.finish()
+        } else {
+            drop(shard)
         }
-        sleep(SETTLE).await;
-        notes.push("shards=1");
-        assert_eq!(sent_notes(), notes);
+        sleep(ms(10)).await;
+        assert_eq!(fixture.shard_stats()[..2], [0, 1]);
+        shard = next(&shards).await;
+        assert_eq!((ended.elapsed().as_secs(), fixture.work_stopped()), (seconds, Some(false)));
+        assert_eq!(fixture.client.stats().ready_workers == 1, seconds == 1);
     }
+    assert_eq!(fixture.note(), "shards=1 capacity=0");
+    sleep(TTL).await;
+    assert_eq!((fixture.note(), fixture.shard_stats()), ("shards=1".into(), [1, 0, 1]));
     shard.finish();
     within(fixture.client.close()).await.unwrap();
     assert_eq!(within(shards.next()).await.unwrap_err(), Error::Closed);
+    assert_eq!(fixture.shard_stats(), [0; 3]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_worker_releases_a_shard_that_is_not_fetched_and_claims_none_until_the_next_call() {
+    let fixture = Fixture::new(vec![member(1, 2)]);
+    let shards = fixture.worker(2).lock_delay(TTL).start().unwrap();
+    assert_eq!((fixture.share().await, fixture.work_stopped()), (0, Some(true)));
+    assert_eq!((fixture.note(), fixture.shard_stats()), ("shards=2 capacity=0".into(), [0; 3]));
+    let _shard = next(&shards).await;
+    assert_eq!((fixture.share().await, fixture.note()), (2, "shards=2".into()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn work_that_ignores_its_stop_notice_loses_its_lease_unless_the_stop_timeout_is_off() {
+    for (stop_timeout, loss) in [(TTL, Some(LostReason::StopTimeout)), (Duration::MAX, None)] {
+        let fixture = Fixture::new(vec![member(1, 1)]);
+        let shards = fixture.worker(1).stop_timeout(stop_timeout).start().unwrap();
+        let shard = next(&shards).await;
+        drop(shards.leave());
+        for tenths in 0..40 {
+            sleep(TTL / 10).await;
+            assert!(tenths >= 10 || shard.check().is_ok(), "lost before the stop timeout");
+            fixture.clock.advance(TTL / 10);
+        }
+        assert_eq!(shard.check().err().map(|it| it.reason), loss);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn run_abandons_a_shard_after_an_error_or_a_panic_and_releases_it_otherwise() {
+    for result in [Some(Ok(())), Some(Err("no input")), None] {
+        let fixture = Fixture::new(vec![member(1, 1)]);
+        let work = move |shard: Shard| async move {
+            shard.notice().await;
+            drop(shard);
+            sleep(ms(10)).await;
+            result.expect("the work panics on purpose")
+        };
+        let worker = fixture.client.run_shards("orders", 1, "1", work, sleep(RECONNECT));
+        timeout(SETTLE, worker).await.unwrap().unwrap();
+        assert_eq!(fixture.work_stopped(), Some(result == Some(Ok(()))));
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -253,25 +308,21 @@ async fn a_worker_leaves_if_an_older_worker_with_another_count_joined_at_the_sam
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_worker_outlasts_full_quotas_as_failing_but_stops_at_a_permanent_refusal() {
-    let reached =
-        || LimitReached { name: "max".into(), limit: 1, unit: "x".into(), per_caller: true };
-    let resource = ResourceName::new("orders").unwrap();
-    for (refusal, stays) in [
-        (Refusal::TooManyClaims { reached: reached() }, true),
-        (Refusal::TooManyNotes { reached: reached() }, true),
-        (Refusal::TooManyWaiters { resource, reached: reached() }, true),
-        (Refusal::TtlTooLong { ttl_ms: 3_000, ttl_max_ms: 2_000 }, false),
+async fn a_worker_that_has_joined_outlasts_any_refusal_with_a_lower_capacity() {
+    let reached = LimitReached { name: "max".into(), limit: 1, unit: "x".into(), per_caller: true };
+    for refusal in [
+        Refusal::TooManyClaims { reached },
+        Refusal::TtlTooLong { ttl_ms: 3_000, ttl_max_ms: 2_000 },
     ] {
         let fixture = Fixture::new(vec![member(1, 1)]);
         let shards = fixture.worker(1).start().unwrap();
         let shard = next(&shards).await;
         fixture.cluster.inject_fault(1, |faults| faults.refusals = vec![refusal; 2]);
         // The worker must replace a shard that has a stop notice.
-        shard.give_notice(None);
+        shard.give_notice(None, Duration::MAX);
         shard.finish();
-        assert_eq!(within(shards.next()).await.is_ok(), stays);
-        assert!(!stays || fixture.cluster.notes()[0].0 == "shards=1 failing");
+        let _shard = next(&shards).await;
+        assert_eq!(fixture.cluster.notes()[0].0, "shards=1 capacity=0");
     }
 }
 

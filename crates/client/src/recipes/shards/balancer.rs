@@ -1,252 +1,441 @@
-//! Acquires and releases shards until the worker has its fair share.
+//! The decisions of a worker, as a function from events to actions. It does no I/O, and reads no
+//! clock. `clients/go/balancer.go` has the same rules.
 
-use std::collections::{BTreeMap, HashMap};
-use std::convert::Infallible;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, select_all};
-use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt, StreamExt, TryFutureExt};
-use leasehold_net::Runtime;
-use leasehold_types::FencingToken;
-use tokio::sync::{mpsc, oneshot, watch};
+use leasehold_types::{FencingToken, WorkerNote};
 use tokio::time::Instant;
 
-use super::group::Share;
-use super::{Shard, ShardsBuilder};
-use crate::error::Error;
-use crate::lease::guard::LeaseGuard;
+use super::failures::Failures;
+use super::group::{Change, Group, Member, Rank};
+use crate::lease::monitor::WorkerStats;
 
 /// Maximum number of queued claims per worker. A larger rebalance takes several rounds.
-const WAITING_MAX: usize = 64;
-const BACKOFF_MIN: Duration = Duration::from_secs(1);
-const BACKOFF_MAX: Duration = Duration::from_secs(30);
-/// How long a failure is remembered after its backoff ends.
-const FAILURE_RETENTION: Duration = Duration::from_secs(30);
+const CLAIMS_MAX: usize = 64;
+/// How long a worker announces its capacity after a refused claim. Each retry renews this time.
+const REFUSAL_LIMIT: Duration = Duration::from_secs(5);
+/// The shards' owners are counted this long after a change of the group, so that moves have ended.
+const COUNT_DELAY: Duration = Duration::from_secs(1);
+const COUNT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The last failure of a shard's work.
-struct Failure {
-    backoff: Duration,
-    counts_until: Instant,
+/// The problem for which a worker stops its shards. `None` for a normal hand-over.
+pub(super) type Trouble = Option<Arc<str>>;
+
+#[derive(Clone, Debug)]
+pub(super) enum Event {
+    /// The worker holds its own lease with this token and ttl, and has listed its group.
+    Listed(FencingToken, Duration, BTreeMap<Rank, Member>),
+    /// The watch has reported a change of the group.
+    Changed(Rank, Change),
+    /// The worker has released its own lease, because it cannot follow the group.
+    Detached,
+    /// The worker leaves, or has lost its own lease.
+    Left(Trouble),
+    /// This many shards of the group have an owner.
+    Counted(u64),
+    /// The cluster has refused a claim, for example because of a quota.
+    ClaimRefused,
+    /// A claim has got this slot, and the shard is offered to the application.
+    Granted(FencingToken, u32),
+    /// The application has asked for this shard. The offer may have been withdrawn by now.
+    Asked(FencingToken),
+    /// The shard's lease has a stop notice.
+    Notice(FencingToken),
+    /// The shard's lease is lost.
+    Lost(FencingToken),
+    /// The shard's lease is lost, because a store has refused its token.
+    TokenRefused(FencingToken),
+    /// The shard's work has ended. The flag says whether it has succeeded.
+    Returned(FencingToken, bool),
 }
 
-pub(super) struct Balancer<'a> {
-    options: &'a ShardsBuilder,
-    granted: mpsc::UnboundedSender<Shard>,
-    /// The worker advertises itself as failing until this time, so that others take over its share.
-    failing_until: &'a watch::Sender<Instant>,
-    /// The shards that were not asked to stop, or are in `pauses`. Only these count towards the
-    /// worker's share.
-    active: BTreeMap<FencingToken, Arc<LeaseGuard>>,
-    /// One future per shard, which yields the token when the shard gets a stop notice or ends.
-    notices: FuturesUnordered<BoxFuture<'static, FencingToken>>,
-    /// The backoffs of shards whose tokens a store has refused. Each yields the token at its end.
-    pauses: FuturesUnordered<BoxFuture<'a, FencingToken>>,
-    /// Futures that wait for a shard's work or backoff. They yield the lease if a backoff is
-    /// needed.
-    supervisors: FuturesUnordered<BoxFuture<'a, Option<Arc<LeaseGuard>>>>,
-    /// Recent failures, keyed by slot.
-    failures: HashMap<Option<u32>, Failure>,
+/// What the worker must do after a step.
+#[derive(Debug)]
+pub(super) struct Actions {
+    /// Give these shards a stop notice, or withdraw them if their work has not begun.
+    pub(super) stop: Vec<(FencingToken, Trouble)>,
+    /// End these leases. The flag says whether the lock-delay is skipped.
+    pub(super) end: Vec<(FencingToken, bool)>,
+    /// Whether to cancel all claims before these leases end. Otherwise the worker's own claim could
+    /// take each failed shard back, ahead of a healthy worker.
+    pub(super) requeue: bool,
+    /// Keep this many claims in the queue.
+    pub(super) claims: usize,
+    /// Keep this note on the worker's own lease.
+    pub(super) note: WorkerNote,
+    /// Whether to count the shards that have an owner.
+    pub(super) count_owners: bool,
+    pub(super) stats: WorkerStats,
+    /// Take the next step at this time, even without an event.
+    pub(super) wake_at: Option<Instant>,
 }
 
-impl<'a> Balancer<'a> {
-    pub(super) fn new(
-        options: &'a ShardsBuilder,
-        granted: mpsc::UnboundedSender<Shard>,
-        failing_until: &'a watch::Sender<Instant>,
-    ) -> Self {
-        let (active, notices, pauses, supervisors, failures) = Default::default();
-        Self { options, granted, failing_until, active, notices, pauses, supervisors, failures }
+#[derive(Clone, Debug)]
+enum Standing {
+    /// The worker follows its group. The token is that of its own lease.
+    Member(FencingToken),
+    /// The worker keeps its shards, and claims none. The others cover all shards without it.
+    Detached,
+    /// The worker stops its shards.
+    Outside(Trouble),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    /// The application must start the work by this time.
+    Offered {
+        deadline: Instant,
+    },
+    Running {
+        since: Instant,
+    },
+    /// The work has failed. The worker keeps the lease, because its next claim would get the same
+    /// slot immediately.
+    Backoff {
+        until: Instant,
+    },
+    /// The work has a stop notice.
+    Stopping {
+        overdue_at: Instant,
+    },
+    /// The work ignores its stop notice.
+    Overdue,
+    /// The lease is lost, but the work has not ended.
+    Lost,
+}
+
+#[derive(Debug)]
+struct Shard {
+    slot: u32,
+    phase: Phase,
+}
+
+#[derive(Debug)]
+pub(super) struct Balancer {
+    /// The name of the group, for the log.
+    name: String,
+    /// The note of the last step.
+    note: WorkerNote,
+    stop_timeout: Duration,
+    ttl: Duration,
+    group: Group,
+    standing: Standing,
+    shards: BTreeMap<FencingToken, Shard>,
+    /// The ends of the backoffs of shards whose tokens a store has refused.
+    pauses: Vec<Instant>,
+    failures: Option<Failures>,
+    refused_until: Option<Instant>,
+    /// Whether an offer has timed out since the application last asked for a shard.
+    is_stalled: bool,
+    /// The number of the group's shards without an owner, and when to count them again.
+    unowned: u64,
+    count_at: Option<Instant>,
+    stop: Vec<(FencingToken, Trouble)>,
+    end: Vec<(FencingToken, bool)>,
+}
+
+impl Balancer {
+    pub(super) fn new(name: &str, note: WorkerNote, stop_timeout: Duration) -> Self {
+        Self {
+            name: name.to_owned(),
+            note,
+            stop_timeout,
+            ttl: Duration::ZERO,
+            group: Group::default(),
+            standing: Standing::Outside(None),
+            shards: BTreeMap::new(),
+            pauses: Vec::new(),
+            failures: None,
+            refused_until: None,
+            is_stalled: false,
+            unowned: 0,
+            count_at: None,
+            stop: Vec::new(),
+            end: Vec::new(),
+        }
     }
 
-    fn runtime(&self) -> &'a dyn Runtime {
-        &*self.options.client().config().runtime
-    }
-
-    /// Acquires and stops shards as the share changes. Dropping the future cancels the waiting
-    /// claims.
-    pub(super) async fn run(
+    /// Applies the events and the timers that are due. It takes a batch of events, because the cost
+    /// of a step grows with the number of shards.
+    pub(super) fn step(
         &mut self,
-        mut shares: watch::Receiver<Share>,
-    ) -> Result<Infallible, Error> {
-        let (options, runtime, failing_until) = (self.options, self.runtime(), self.failing_until);
-        // A claim waits through outages, so it fails only for a cause such as a full quota.
-        let report = |_: &Error| _ = failing_until.send_replace(runtime.now() + FAILURE_RETENTION);
-        let attempt = || IntoFuture::into_future(options.slot.clone()).inspect_err(report);
-        let claim = || options.retry(attempt).boxed();
-        let mut waiting = Vec::new();
-        loop {
-            let share = shares.borrow_and_update().clone();
-            let missing = share.as_ref().map_or(0, |it| it.saturating_sub(self.active.len()));
-            // Dropping a claim cancels it, or releases it if it has just been granted.
-            waiting.resize_with(missing.min(WAITING_MAX), claim);
-            self.stop_excess_shards(&share);
-            let is_waiting = !waiting.is_empty();
-            let grant = async {
-                let (lease, index, _) = select_all(&mut waiting).await;
-                drop(waiting.remove(index));
-                lease
-            };
-            tokio::select! {
-                biased;
-                Some(token) = self.notices.next() => self.on_notice(token),
-                Some(token) = self.pauses.next() => drop(self.active.remove(&token)),
-                Ok(()) = shares.changed() => {}
-                Some(failed) = self.supervisors.next() => if let Some(lease) = failed {
-                    self.back_off(lease);
-                },
-                lease = grant, if is_waiting => self.start(Arc::new(lease?)),
+        events: impl IntoIterator<Item = Event>,
+        now: Instant,
+    ) -> Actions {
+        self.failures.take_if(|failures| failures.are_forgotten(now));
+        events.into_iter().for_each(|event| self.apply(event, now));
+        self.expire_timers(now);
+        let share = self.stop_excess_shards(now);
+        self.update_capacity(now);
+        // Stopping shards count too. Otherwise a worker whose work hangs would collect shards.
+        let taken = self.count(|phase| phase != Phase::Lost) + self.pauses.len();
+        Actions {
+            claims: share.saturating_sub(taken).min(self.claims_max()),
+            note: self.note,
+            count_owners: self.is_count_due(now),
+            stats: self.stats(),
+            wake_at: self.next_timer(now),
+            stop: std::mem::take(&mut self.stop),
+            requeue: self.note.capacity.is_some()
+                && self.end.iter().any(|(_, has_succeeded)| !has_succeeded),
+            end: std::mem::take(&mut self.end),
+        }
+    }
+
+    fn apply(&mut self, event: Event, now: Instant) {
+        match event {
+            Event::Listed(_, ttl, members) if self.is_member() => {
+                self.group.poll(members, ttl, now)
+            }
+            Event::Listed(own, ttl, members) => {
+                (self.standing, self.ttl, self.group.members) =
+                    (Standing::Member(own), ttl, members);
+            }
+            Event::Changed(rank, change) => {
+                self.group.apply(rank, change, self.ttl, now);
+                self.count_at = self.count_at.map(|at| at.min(now + COUNT_DELAY));
+            }
+            Event::Detached if self.is_member() => self.standing = Standing::Detached,
+            Event::Detached => {}
+            Event::Left(trouble) => self.standing = Standing::Outside(trouble),
+            Event::Counted(owned) => {
+                self.set_unowned(u64::from(self.note.count).saturating_sub(owned))
+            }
+            Event::ClaimRefused => self.refused_until = Some(now + REFUSAL_LIMIT),
+            Event::Granted(token, slot) => {
+                let phase = Phase::Offered { deadline: now + self.ttl / 3 };
+                self.shards.insert(token, Shard { slot, phase });
+            }
+            Event::Asked(token) => {
+                self.is_stalled = false;
+                if let Some(Phase::Offered { .. }) = self.phase(token) {
+                    self.set_phase(token, Phase::Running { since: now });
+                }
+            }
+            Event::Notice(token) => self.stop_shard(token, None, now),
+            Event::Lost(token) | Event::TokenRefused(token) => {
+                // Without a pause, the worker would spin if the store also refuses new tokens.
+                if let (Event::TokenRefused(_), Some(Phase::Running { since })) =
+                    (event, self.phase(token))
+                {
+                    let until = self.record_failure(token, since, "has a refused token", now);
+                    self.pauses.push(until);
+                }
+                self.stop_shard(token, None, now);
+                self.set_phase(token, Phase::Lost);
+            }
+            Event::Returned(token, has_succeeded) => match self.phase(token) {
+                Some(Phase::Running { since }) => {
+                    let problem = "failed, or returned before it was asked to stop";
+                    let until = self.record_failure(token, since, problem, now);
+                    self.set_phase(token, Phase::Backoff { until });
+                }
+                _ => self.end_lease(token, has_succeeded),
+            },
+        }
+    }
+
+    /// Returns the end of the shard's backoff.
+    fn record_failure(
+        &mut self,
+        token: FencingToken,
+        started: Instant,
+        problem: &str,
+        now: Instant,
+    ) -> Instant {
+        let (name, slot) = (&self.name, self.shards[&token].slot);
+        let backoff =
+            self.failures.get_or_insert(Failures::new(now)).record(slot, token, started, now);
+        tracing::warn!("the work on {name}#{slot} {problem}; restarting it in {backoff:?}");
+        now + backoff
+    }
+
+    fn expire_timers(&mut self, now: Instant) {
+        self.pauses.retain(|until| *until > now);
+        self.refused_until.take_if(|until| *until <= now);
+        let is_due = |shard: &Shard| shard.phase.timer().is_some_and(|at| at <= now);
+        let due = self.shards.iter().filter(|(_, shard)| is_due(shard));
+        for (token, slot, phase) in Vec::from_iter(due.map(|(at, it)| (*at, it.slot, it.phase))) {
+            match phase {
+                Phase::Stopping { .. } => {
+                    tracing::warn!(
+                        "the work on {}#{slot} is still running after its stop notice; the shard \
+                         is idle until the work returns, or until stop_timeout ends its lease",
+                        self.name
+                    );
+                    self.set_phase(token, Phase::Overdue);
+                }
+                _ => {
+                    self.is_stalled |= matches!(phase, Phase::Offered { .. });
+                    self.stop_shard(token, None, now);
+                }
             }
         }
     }
 
-    /// Stops all shards, and waits for their work. `error` is the one for which the worker leaves.
-    pub(super) async fn drain(mut self, error: Option<&Error>) {
-        let trouble = |error| Err(format!("its worker leaves the group: {error}").into());
-        self.stop_excess_shards(&error.map_or(Ok(0), trouble));
-        while self.supervisors.next().await.is_some() {}
-    }
-
-    /// Gives a stop notice to the newest shards.
-    fn stop_excess_shards(&mut self, share: &Share) {
-        while self.active.len() > *share.as_ref().unwrap_or(&0)
-            && let Some((_, lease)) = self.active.pop_last()
-        {
-            lease.give_notice(share.clone().err());
-        }
-    }
-
-    fn start(&mut self, lease: Arc<LeaseGuard>) {
-        let (finished, work) = oneshot::channel();
-        let shard = Shard { lease: lease.clone(), finished };
-        let token = lease.token();
-        self.active.insert(token, lease.clone());
-        self.notices.push(notice(&lease).map(move |()| token).boxed());
-        self.supervisors.push(supervise(self.runtime(), lease, work).boxed());
-        if let Err(unused) = self.granted.send(shard) {
-            unused.0.discard();
-        }
-    }
-
-    /// Makes room for another shard. After a store's refusal, it first backs off, because the store
-    /// may refuse the next token too.
-    fn on_notice(&mut self, token: FencingToken) {
-        let Some(lease) = self.active.remove(&token) else { return };
-        let Some(refusal) = lease.check().err().and_then(|loss| loss.store_refusal()) else {
-            return;
+    /// Stops the shards above the share: first the failed ones, and then the newest. Returns how
+    /// many shards the worker may claim in total.
+    fn stop_excess_shards(&mut self, now: Instant) -> usize {
+        let (share, trouble) = match &self.standing {
+            Standing::Member(own) => (self.group.share(*own, now), None),
+            Standing::Outside(trouble) => (0, trouble.clone()),
+            Standing::Detached => return 0,
         };
-        let (runtime, backoff) = (self.runtime(), self.record_failure(&lease));
-        tracing::warn!("{} is lost, and restarts in {backoff:?}: {refusal}", lease.fenced_as());
-        self.active.insert(token, lease);
-        self.pauses.push(runtime.sleep(backoff).map(move |()| token).boxed());
-    }
-
-    /// Returns the backoff for a shard that has failed.
-    fn record_failure(&mut self, lease: &LeaseGuard) -> Duration {
-        let now = self.runtime().now();
-        self.failures.retain(|_, failure| failure.counts_until > now);
-        let last = self.failures.get(&lease.slot());
-        let backoff = last.map_or(BACKOFF_MIN, |last| (last.backoff * 2).min(BACKOFF_MAX));
-        let counts_until = now + backoff + FAILURE_RETENTION;
-        self.failures.insert(lease.slot(), Failure { backoff, counts_until });
-        // One shard can fail because of its input. If all fail, the cause is probably this worker.
-        if self.active.values().all(|shard| self.failures.contains_key(&shard.slot())) {
-            self.failing_until.send_replace(counts_until);
+        if self.count(Phase::is_active) > share {
+            let active = self.shards.iter().filter(|(_, shard)| shard.phase.is_active());
+            let has_failed = |shard: &Shard| matches!(shard.phase, Phase::Backoff { .. });
+            let mut order = Vec::from_iter(active.map(|(token, it)| (has_failed(it), *token)));
+            order.sort_unstable();
+            for (_, token) in order.drain(share..) {
+                self.stop_shard(token, trouble.clone(), now);
+            }
         }
-        backoff
+        share
     }
 
-    /// Abandons a shard only after a backoff, because the next claim would get it again
-    /// immediately.
-    fn back_off(&mut self, lease: Arc<LeaseGuard>) {
-        let (runtime, backoff) = (self.runtime(), self.record_failure(&lease));
-        tracing::warn!(
-            "the work on {} failed, or returned before it was asked to stop; restarting it in \
-             {backoff:?}",
-            lease.fenced_as()
-        );
-        self.supervisors.push(Box::pin(async move {
-            runtime.timeout(backoff, notice(&lease)).await;
-            drop(lease.end(false));
-            None
-        }));
+    fn stop_shard(&mut self, token: FencingToken, trouble: Trouble, now: Instant) {
+        match self.phase(token) {
+            Some(Phase::Offered { .. } | Phase::Running { .. }) => {
+                let overdue_at = now + self.ttl.min(self.stop_timeout);
+                self.set_phase(token, Phase::Stopping { overdue_at });
+                self.stop.push((token, trouble));
+            }
+            Some(Phase::Backoff { .. }) => self.end_lease(token, false),
+            Some(Phase::Stopping { .. } | Phase::Overdue | Phase::Lost) | None => {}
+        }
+    }
+
+    fn end_lease(&mut self, token: FencingToken, work_stopped: bool) {
+        self.end.extend(self.shards.remove(&token).map(|_| (token, work_stopped)));
+    }
+
+    /// Sets the capacity to the number of working shards, if the worker cannot run more.
+    fn update_capacity(&mut self, now: Instant) {
+        let causes = [
+            (self.is_stalled, "the application has not started a shard within a third of the ttl"),
+            (self.has_overdue_work(), "its work ignores a stop notice"),
+            (self.refused_until.is_some(), "the cluster refuses its claims"),
+            (self.limited_until().is_some_and(|until| until > now), "its work fails repeatedly"),
+        ];
+        let cause = causes.into_iter().find_map(|(applies, cause)| applies.then_some(cause));
+        let working = || self.count(|phase| self.works_from(phase).is_some_and(|at| at <= now));
+        let capacity = cause.map(|_| working() as u32);
+        match (self.note.capacity, cause.zip(capacity)) {
+            (None, Some((cause, capacity))) => tracing::warn!(
+                "this worker of {} lowers its capacity to {capacity}, because {cause}; other \
+                 workers take the rest of its share",
+                self.name
+            ),
+            (Some(_), None) => tracing::info!("this worker of {} takes its full share", self.name),
+            _ => {}
+        }
+        self.note.capacity = capacity;
+    }
+
+    /// A worker that fails queues only as many claims as it has working shards. So the healthy
+    /// workers get most of the free shards, even if one bad shard has lowered all capacities.
+    fn claims_max(&self) -> usize {
+        match self.note.capacity {
+            None => CLAIMS_MAX,
+            Some(_) if self.is_stalled => 0,
+            // Work that hangs looks as if it works, and more claims would only be refused.
+            Some(_) if self.has_overdue_work() || self.refused_until.is_some() => 1,
+            Some(capacity) => (capacity as usize).clamp(1, CLAIMS_MAX),
+        }
+    }
+
+    /// A healthy group is not counted, because that would cost a request for each worker.
+    fn is_count_due(&mut self, now: Instant) -> bool {
+        if !self.is_member() || !self.group.may_lack_owners(self.note.count) {
+            self.count_at = None;
+            self.set_unowned(0);
+            return false;
+        }
+        let at = self.count_at.get_or_insert(now + COUNT_DELAY);
+        let is_due = *at <= now;
+        if is_due {
+            *at = now + COUNT_INTERVAL;
+        }
+        is_due
+    }
+
+    fn set_unowned(&mut self, unowned: u64) {
+        let (name, count) = (&self.name, self.note.count);
+        match (std::mem::replace(&mut self.unowned, unowned), unowned) {
+            (old, new) if old == new || !self.is_member() => {}
+            (_, 0) => tracing::info!("all shards of {name} have an owner again"),
+            _ => tracing::warn!(
+                "{unowned} of the {count} shards of {name} have no owner; add workers, raise \
+                 at_most, or repair the workers that have lowered their capacity"
+            ),
+        }
+    }
+
+    fn stats(&self) -> WorkerStats {
+        let is_idle = |phase| matches!(phase, Phase::Backoff { .. } | Phase::Overdue);
+        let is_ready = self.is_member() && !self.is_stalled && self.note.capacity != Some(0);
+        WorkerStats {
+            running: self.count(|phase| matches!(phase, Phase::Running { .. })) as u64,
+            idle: (self.count(is_idle) + self.pauses.len()) as u64,
+            unowned: self.unowned,
+            ready: is_ready.into(),
+        }
+    }
+
+    fn next_timer(&self, now: Instant) -> Option<Instant> {
+        let phases = self.shards.values().map(|shard| shard.phase);
+        let of_shards = phases.filter_map(|phase| phase.timer().or(self.works_from(phase)));
+        let others =
+            [self.limited_until(), self.refused_until, self.count_at, self.group.next_change(now)];
+        let all = of_shards.chain(self.pauses.iter().copied()).chain(others.into_iter().flatten());
+        all.filter(|at| *at > now).min()
+    }
+
+    /// From when a running shard counts towards the capacity.
+    fn works_from(&self, phase: Phase) -> Option<Instant> {
+        let Phase::Running { since } = phase else { return None };
+        Some(self.failures.as_ref().map_or(since, |failures| failures.works_from(since)))
+    }
+
+    fn limited_until(&self) -> Option<Instant> {
+        self.failures.as_ref().map(Failures::limited_until)
+    }
+
+    fn has_overdue_work(&self) -> bool {
+        self.count(|phase| phase == Phase::Overdue) > 0
+    }
+
+    const fn is_member(&self) -> bool {
+        matches!(self.standing, Standing::Member(_))
+    }
+
+    fn count(&self, matches: impl Fn(Phase) -> bool) -> usize {
+        self.shards.values().filter(|shard| matches(shard.phase)).count()
+    }
+
+    fn phase(&self, token: FencingToken) -> Option<Phase> {
+        self.shards.get(&token).map(|shard| shard.phase)
+    }
+
+    fn set_phase(&mut self, token: FencingToken, phase: Phase) {
+        self.shards.entry(token).and_modify(|shard| shard.phase = phase);
     }
 }
 
-/// Like [`LeaseGuard::notice`], but without a timer for each shard.
-fn notice(lease: &LeaseGuard) -> impl Future<Output = ()> + use<> {
-    let mut changes = lease.changes();
-    // The channel closes only after the end of the lease.
-    async move { _ = changes.wait_for(|state| state.should_stop()).await }
-}
-
-/// Waits for the work of a shard, and then ends its lease. Returns the lease instead if the work
-/// ended without being asked to stop.
-async fn supervise(
-    runtime: &dyn Runtime,
-    lease: Arc<LeaseGuard>,
-    mut work: oneshot::Receiver<()>,
-) -> Option<Arc<LeaseGuard>> {
-    let (name, ttl) = (lease.fenced_as(), lease.ttl());
-    let has_finished = tokio::select! {
-        biased;
-        result = &mut work => result.is_ok(),
-        () = notice(&lease).then(|()| runtime.sleep(ttl)) => {
-            tracing::warn!(
-                "the work on {name} is still running {ttl:?} after its notice; the shard is \
-                 not released until the work returns"
-            );
-            work.await.is_ok()
-        }
-    };
-    if !lease.should_stop() {
-        return Some(lease);
+impl Phase {
+    /// Whether the worker has not begun to give the shard up.
+    const fn is_active(self) -> bool {
+        matches!(self, Self::Offered { .. } | Self::Running { .. } | Self::Backoff { .. })
     }
-    // The release completes in the background. Its result is ignored, because the work checks for a
-    // loss itself.
-    drop(lease.end(has_finished));
-    None
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::tests::support::{client, fake_lease::FakeCluster, within};
-
-    #[tokio::test]
-    async fn a_worker_is_failing_only_if_all_shards_fail_and_stops_its_newest_shard_first() {
-        let (cluster, clock) = FakeCluster::start(1).await;
-        let client = client(cluster.endpoints(), &clock);
-        let acquire = async |name| within(client.acquire(name).slots(2)).await.unwrap();
-        // The fake cluster counts tokens per resource, and derives the slot from the token.
-        within(acquire("new").await.release()).await.unwrap();
-        let leases = [acquire("old").await, acquire("new").await].map(Arc::new);
-        let (granted, _shards) = mpsc::unbounded_channel();
-        let (failing_until, failing) = watch::channel(Instant::now());
-        let options = client.shards("orders", 2, "a");
-        let mut balancer = Balancer::new(&options, granted, &failing_until);
-        for lease in &leases {
-            balancer.start(lease.clone());
+    const fn timer(self) -> Option<Instant> {
+        match self {
+            Self::Offered { deadline: at }
+            | Self::Backoff { until: at }
+            | Self::Stopping { overdue_at: at } => Some(at),
+            Self::Running { .. } | Self::Overdue | Self::Lost => None,
         }
-        tokio::time::pause();
-        for (seconds, shard, is_failing) in
-            [(0, 0, false), (0, 0, false), (60, 1, false), (0, 0, true)]
-        {
-            tokio::time::advance(Duration::from_secs(seconds)).await;
-            balancer.back_off(leases[shard].clone());
-            assert_eq!(failing.has_changed().unwrap(), is_failing, "{seconds} s, shard {shard}");
-        }
-        balancer.stop_excess_shards(&Ok(1));
-        assert_eq!(leases.each_ref().map(|lease| lease.should_stop()), [false, true]);
-
-        // A shard whose token is refused keeps its place in the share until its backoff ends.
-        let refusal = leasehold_types::StoreRefusal::BelowFloor { token: 1, floor: 9 };
-        leases[0].loss_reporter().report(&refusal.into());
-        let began = tokio::time::Instant::now();
-        balancer.on_notice(leases[0].token());
-        assert_eq!(balancer.active.len(), 1);
-        assert_eq!(balancer.pauses.next().await, Some(leases[0].token()));
-        assert!(began.elapsed() >= BACKOFF_MIN, "in virtual time");
     }
 }

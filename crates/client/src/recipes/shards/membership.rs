@@ -1,27 +1,30 @@
-//! Holds the worker's own lease, watches the other workers, and computes this worker's share.
+//! Holds the worker's own lease, and reports the other workers to the balancer.
 
 use std::convert::Infallible;
 use std::pin::pin;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use leasehold_types::{BadField, FencingToken, Holder, LeaseKind, Standing};
-use tokio::sync::watch;
-use tokio::time::Instant;
+use leasehold_types::{BadField, FencingToken, LeaseKind, Standing, WorkerNote};
+use tokio::sync::{mpsc, watch};
 
-use super::ShardsBuilder;
-use super::group::{Group, Share, WorkerNote};
+use super::balancer::Event;
+use super::group::{Change, Member, Rank};
+use super::options::Options;
 use crate::error::Error;
 use crate::lease::claim::WorkReport;
 use crate::lease::guard::LeaseGuard;
-use crate::lease::unary::Listing;
+use crate::lease::unary::{Listing, ResourceStatus};
+use crate::lease::watch::{OnOutage, WatchEvent, WatchEventKind};
 
 /// The lease of a dead worker ends within its ttl plus this time.
 const EXPIRY_MARGIN: Duration = Duration::from_secs(2);
 
 pub(super) struct Membership<'a> {
-    pub(super) options: &'a ShardsBuilder,
-    pub(super) share: watch::Sender<Share>,
-    pub(super) failing_until: &'a watch::Sender<Instant>,
+    pub(super) options: &'a Options,
+    pub(super) events: mpsc::UnboundedSender<Event>,
+    /// The note that the balancer asks for.
+    pub(super) notes: watch::Receiver<WorkerNote>,
 }
 
 /// The worker's own lease. No work runs under it, so it needs no lock-delay.
@@ -35,65 +38,62 @@ impl Drop for WorkerLease {
 }
 
 impl Membership<'_> {
-    /// Joins the group, and joins again after each loss.
+    /// Joins the group, and joins again after each loss or error.
     pub(super) async fn run(&self) -> Result<Infallible, Error> {
-        let (options, name) = (self.options, &self.options.membership.target);
+        loop {
+            if let Err(error) = self.serve().await {
+                self.send(Event::Detached);
+                self.options.pause_after(error).await?;
+            }
+        }
+    }
+
+    /// Joins the group, and returns when the worker's lease gets a stop notice.
+    ///
+    /// An error releases the lease, which needs no permission. Otherwise the others would leave
+    /// shards to a worker that cannot learn its share, or cannot announce its capacity.
+    async fn serve(&self) -> Result<(), Error> {
         // Check before joining, so that a misconfigured worker does not disturb the group.
-        while let Err(error) = self.check_count(None).await {
-            if !error.is_outage() {
-                return Err(error);
-            }
-            options.pause_after(error).await?;
-        }
+        self.check_count(None).await?;
+        let note = *self.notes.borrow();
+        let WorkerLease(lease) = &WorkerLease(self.acquire(note).await?);
+        let error = tokio::select! {
+            biased;
+            () = lease.notice() => Error::Closed,
+            Err(error) = self.announce(lease, note) => error,
+            Err(error) = self.track_group(lease) => error,
+        };
+        let Some(loss) = lease.stop_reason() else { return Err(error) };
+        self.send(Event::Left(Some(format!("the lease of its worker ends: {loss}").into())));
+        tracing::warn!(
+            "{} could not keep its lease; the worker is stopping its shards and rejoining the group",
+            lease.resource()
+        );
+        Ok(())
+    }
+
+    fn send(&self, event: Event) {
+        self.events.send(event).expect("the worker outlives its membership");
+    }
+
+    /// Keeps the note of the worker's lease up to date.
+    async fn announce(
+        &self,
+        lease: &LeaseGuard,
+        mut note: WorkerNote,
+    ) -> Result<Infallible, Error> {
+        let mut notes = self.notes.clone();
         loop {
-            let WorkerLease(lease) = &WorkerLease(self.acquire().await?);
-            tokio::select! {
-                biased;
-                () = lease.notice() => {}
-                failure = self.announce_failures(lease) => return failure,
-                failure = self.track_group(lease) => return failure,
-            }
-            if options.client().is_closed() {
-                return Err(Error::Closed);
-            }
-            let why = lease.stop_reason().map(|loss| loss.to_string()).unwrap_or_default();
-            let trouble = format!("the lease of its worker ends: {why}");
-            self.share.send_modify(|share| *share = Err(trouble.into()));
-            tracing::warn!(
-                "{name} could not keep its lease; the worker is stopping its shards and \
-                rejoining the group"
-            );
+            note = *notes.wait_for(|new| *new != note).await.map_err(|_| Error::Closed)?;
+            lease.set_note(&note.to_string()).await?;
         }
     }
 
-    fn note(&self, is_failing: bool) -> String {
-        let ShardsBuilder { count, at_most, .. } = *self.options;
-        WorkerNote { count, at_most, is_failing }.to_string()
-    }
-
-    /// Keeps the word `failing` in the worker's note until `failing_until` passes.
-    async fn announce_failures(&self, lease: &LeaseGuard) -> Result<Infallible, Error> {
-        let runtime = &self.options.client().config().runtime;
-        let (mut changes, mut until) = (self.failing_until.subscribe(), None);
-        loop {
-            let was_failing = until.is_some();
-            until = tokio::select! {
-                biased;
-                Ok(()) = changes.changed() => until.max(Some(*changes.borrow())),
-                () = runtime.sleep_until_some(until) => None,
-            };
-            if until.is_some() != was_failing {
-                let note = self.note(until.is_some());
-                self.options.retry(|| lease.set_note(&note)).await?;
-            }
-        }
-    }
-
-    async fn acquire(&self) -> Result<LeaseGuard, Error> {
-        let request = self.options.membership.clone().note(&self.note(false));
-        let mut lease = pin!(self.options.retry(|| request.clone().into_future()));
+    async fn acquire(&self, note: WorkerNote) -> Result<LeaseGuard, Error> {
+        let request = &self.options.membership;
+        let mut lease = pin!(request.clone().note(&note.to_string()).into_future());
         let (name, limit) = (&request.target, request.ttl_or_default() + EXPIRY_MARGIN);
-        if let Some(lease) = request.client.config().runtime.timeout(limit, &mut lease).await {
+        if let Some(lease) = self.options.runtime().timeout(limit, &mut lease).await {
             return lease;
         }
         tracing::warn!(
@@ -106,17 +106,19 @@ impl Membership<'_> {
     /// Lists the workers. Fails if an older worker or the holder of a shard uses a different shard
     /// count.
     async fn check_count(&self, own: Option<FencingToken>) -> Result<Listing, Error> {
-        let ShardsBuilder { slot, prefix, count, .. } = self.options;
+        let Options { slot, prefix, note: WorkerNote { count, .. }, .. } = self.options;
         let listing = slot.client.list(prefix).await?;
         let shards = slot.client.get(&slot.target).await?;
-        let older = workers(&listing).filter(|(token, ..)| own.is_none_or(|own| *token < own));
+        let older = listing.resources.iter().filter_map(|status| {
+            let member = member(status).filter(|it| own.is_none_or(|own| it.token < own))?;
+            Some((&status.lease.as_ref()?.holder, member.note.count))
+        });
         let leases = shards.lease.iter().chain(shards.other_leases.iter().map(|it| &it.lease));
         let holders = leases.filter_map(|lease| match lease.kind {
             LeaseKind::Slot { of } => Some((&lease.holder, of.get())),
             LeaseKind::Exclusive | LeaseKind::Shared => None,
         });
-        let counts = older.map(|(_, worker, note)| (worker, note.count));
-        if let Some((worker, other)) = counts.chain(holders).find(|(_, other)| other != count) {
+        if let Some((worker, other)) = older.chain(holders).find(|(_, other)| other != count) {
             let allowed = format!(
                 "{other}, because the worker {worker} of {} uses that shard count; use the same \
                  count, or a group with a new name",
@@ -127,47 +129,47 @@ impl Membership<'_> {
         Ok(listing)
     }
 
-    /// Tracks the group. Keeps the last share during an outage, because each shard has its own
-    /// lease.
+    /// Lists and watches the group. While only the watch fails, the worker polls.
     async fn track_group(&self, lease: &LeaseGuard) -> Result<Infallible, Error> {
-        let (options, mut group) = (self.options, Group::new(lease.token(), lease.ttl()));
-        let mut listing = options.retry(|| self.check_count(Some(lease.token()))).await?;
+        let options = self.options;
+        let mut listing = self.check_count(Some(lease.token())).await?;
+        options.has_joined.store(true, Ordering::Relaxed);
         loop {
-            if let Err(error) = self.follow(&mut group, &listing).await {
+            let ranked = |it: &ResourceStatus| Some((Rank::of(it.resource.as_str()), member(it)?));
+            let members = listing.resources.iter().filter_map(ranked).collect();
+            self.send(Event::Listed(lease.token(), lease.ttl(), members));
+            if let Err(error) = self.watch(&listing).await {
                 options.pause_after(error).await?;
             }
-            listing = options.retry(|| options.client().list(&options.prefix)).await?;
+            listing = options.client().list(&options.prefix).await?;
         }
     }
 
-    /// Updates the share after each event, until the watch ends.
-    async fn follow(&self, group: &mut Group, listing: &Listing) -> Result<(), Error> {
-        let (client, runtime) = (self.options.client(), &self.options.client().config().runtime);
-        group.workers = workers(listing).map(|(token, _, note)| (token, note)).collect();
-        // Publish the share before the watch starts, because other workers are already releasing
-        // shards.
-        self.share.send_modify(|share| *share = Ok(group.share(runtime.now())));
-        let mut events = client.watch(&self.options.prefix, Some(listing.revision)).await?;
-        loop {
-            let now = runtime.now();
-            self.share.send_modify(|share| *share = Ok(group.share(now)));
-            let event = tokio::select! {
-                biased;
-                event = events.next() => event,
-                () = runtime.sleep_until_some(group.next_change(now)) => continue,
-            };
-            match event {
-                None => return Ok(()),
-                Some(event) => group.apply(event?, runtime.now()),
-            }
+    async fn watch(&self, listing: &Listing) -> Result<(), Error> {
+        let (client, after) = (self.options.client(), Some(listing.revision));
+        let mut events =
+            client.start_watch(&self.options.prefix, false, after, OnOutage::End).await?;
+        while let Some(event) = events.next().await.transpose()? {
+            let rank = Rank::of(event.resource.as_str());
+            change(&event).into_iter().for_each(|it| self.send(Event::Changed(rank, it)));
         }
+        Ok(())
     }
 }
 
-fn workers(listing: &Listing) -> impl Iterator<Item = (FencingToken, &Holder, WorkerNote)> {
-    listing.resources.iter().filter_map(|status| {
-        let lease = status.lease.as_ref()?;
-        let Standing::Held { token } = lease.standing else { return None };
-        Some((token, &lease.holder, WorkerNote::parse(status.note.as_str())?))
+fn member(status: &ResourceStatus) -> Option<Member> {
+    let Standing::Held { token } = status.lease.as_ref()?.standing else { return None };
+    Some(Member { token, note: WorkerNote::parse(status.note.as_str())? })
+}
+
+/// Ignores the events of queued claims. A lease without a shard count is no member.
+fn change(event: &WatchEvent) -> Option<Change> {
+    let member = |token| WorkerNote::parse(event.note.as_str()).map(|note| Member { token, note });
+    Some(match event.kind {
+        WatchEventKind::Granted { token, .. } => member(token).map_or(Change::Left, Change::Joined),
+        WatchEventKind::NoteSet { token } => member(token?).map_or(Change::Left, Change::NoteSet),
+        WatchEventKind::Released { token: Some(_) } => Change::Left,
+        WatchEventKind::Expired { token: Some(_) } => Change::Expired,
+        _ => return None,
     })
 }

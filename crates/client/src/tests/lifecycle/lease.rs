@@ -110,7 +110,7 @@ impl Lease {
 
     pub fn give_notice(&mut self, now: u64) {
         if let Some(guard) = &self.guard {
-            guard.give_notice(None);
+            guard.give_notice(None, Duration::MAX);
             self.is_handed_over |= !self.must_stop();
             self.notice_at = self.notice_at.or(self.is_handed_over.then_some(now));
         }
