@@ -136,6 +136,24 @@ groups:
           summary: "{{ $value | humanizePercentage }} of the leases with the prefix {{ $labels.prefix }} end by expiry."
           runbook: docs/alerts.md#leasesexpire
 
+      # Only the leader's value counts, because a node that is cut off keeps its last one.
+      - alert: ShardsUnowned
+        expr: max by (cluster, prefix) (leasehold_unowned_shards and on (cluster, instance) leasehold_is_leader == 1) > 0
+        for: 5m
+        labels: {service: leasehold, severity: ticket}
+        annotations:
+          summary: "Shards with the prefix {{ $labels.prefix }} have no owner: {{ $value }}."
+          runbook: docs/alerts.md#shardsunowned
+
+      # The window covers the moments in which a failing worker tries its full share again.
+      - alert: WorkersLimited
+        expr: max by (cluster, prefix) (max_over_time(leasehold_limited_workers[3m]) and on (cluster, instance) leasehold_is_leader == 1) > 0
+        for: 10m
+        labels: {service: leasehold, severity: ticket}
+        annotations:
+          summary: "Shard workers with the prefix {{ $labels.prefix }} have work that fails or hangs: {{ $value }}."
+          runbook: docs/alerts.md#workerslimited
+
       - alert: LateWrite
         expr: round(sum by (cluster, prefix) (increase(leasehold_stale_refusals_total[15m]))) > 0
         labels: {service: leasehold, severity: ticket}

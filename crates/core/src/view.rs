@@ -112,6 +112,12 @@ impl LeaseState {
         self.claims.by_resource.iter().map(|(name, it)| (name, it.leases_len(), it.waiting()))
     }
 
+    /// Each resource that has slots, with its number of leases, in no order.
+    pub fn semaphores(&self) -> impl Iterator<Item = (&ResourceName, usize)> {
+        let all = self.claims.by_resource.iter().filter(|(_, it)| it.by_slot().next().is_some());
+        all.map(|(name, it)| (name, it.leases_len()))
+    }
+
     /// Number of remembered request ids that must not be granted again.
     pub fn ended_len(&self) -> usize {
         self.ended_ids.len()

@@ -31,6 +31,7 @@ mod machine;
 mod metrics;
 mod pipeline;
 mod serve;
+mod shard_groups;
 mod start;
 mod waiting;
 

@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::history::{History, end_of_lease};
+use crate::shard_groups::ShardGroups;
 
 /// The reason labels of `ends_total`. The last one is for a claim that left the queue without a
 /// lease.
@@ -53,6 +54,8 @@ pub(crate) struct Recorder {
     monitor: Arc<Monitor>,
     history: Arc<History>,
     counts: Mutex<Counts>,
+    /// It follows the same events as the numbers of leases. Lock it after `counts`.
+    pub(crate) shard_groups: Mutex<ShardGroups>,
 }
 
 impl Recorder {
@@ -69,7 +72,7 @@ impl Recorder {
             leader_changes: 0,
             leaderless: (Duration::ZERO, None),
         });
-        Arc::new(Self { node, monitor, history, counts })
+        Arc::new(Self { node, monitor, history, counts, shard_groups: Mutex::default() })
     }
 
     /// Records a change. If `lost_until` is set, the hub has missed changes up to that revision.
@@ -98,9 +101,11 @@ impl Recorder {
                 let group = &mut found[this.monitor.prefixes.group_of(name.as_str())];
                 *group = (group.0 + leases as i64, group.1 + waiters as i64);
             }
+            let shard_groups = ShardGroups::of(state);
             let counts = &mut *this.counts.lock();
             counts.groups.iter_mut().zip(found).for_each(|(it, n)| (it.leases, it.waiters) = n);
             counts.counted_at = Some(state.revision());
+            *this.shard_groups.lock() = shard_groups;
         };
         // The query fails only if the node is stopping.
         self.node.runtime().spawn(Box::pin(async move { drop(node.query(count).await) }));
@@ -109,6 +114,10 @@ impl Recorder {
     fn count(&self, batch: &AppliedBatch) {
         let counts = &mut *self.counts.lock();
         let step = i64::from(counts.counted_at.is_some_and(|at| at < batch.revision));
+        if step == 1 {
+            let shard_groups = &mut *self.shard_groups.lock();
+            batch.events.iter().for_each(|event| shard_groups.apply(event));
+        }
         for event in &batch.events {
             let group = &mut counts.groups[self.monitor.prefixes.group_of(event.resource.as_str())];
             let (leases, waiters) = match event.kind {
@@ -157,6 +166,17 @@ impl Recorder {
         scrape.gauges("leases", "Leases currently held", by, leases);
         let waiters = known().map(|(prefix, it)| (prefix, it.waiters as f64));
         scrape.gauges("waiters", "Claims currently waiting in a queue", by, waiters);
+        let mut degraded = vec![(0, 0); counts.groups.len()];
+        for (name, group) in self.shard_groups.lock().degraded() {
+            let (unowned, limited) = &mut degraded[self.monitor.prefixes.group_of(name)];
+            (*unowned, *limited) = (*unowned + group.unowned(), *limited + group.limited_workers());
+        }
+        let unowned = known().zip(&degraded).map(|((prefix, _), it)| (prefix, it.0 as f64));
+        let help = "Shards without an owner, in the groups that have a live worker";
+        scrape.gauges("unowned_shards", help, by, unowned);
+        let limited = known().zip(&degraded).map(|((prefix, _), it)| (prefix, it.1 as f64));
+        let help = "Shard workers that have lowered their capacity, because they cannot run more";
+        scrape.gauges("limited_workers", help, by, limited);
         let grants = groups().map(|(prefix, it)| (prefix, it.grants));
         scrape.counters("grants", "Leases granted while this node was the leader", by, grants);
         let ends = groups().flat_map(|([prefix], it)| {

@@ -268,6 +268,33 @@ tests:
               summary: 10% of the leases with the prefix jobs/ end by expiry.
               runbook: docs/alerts.md#leasesexpire
 
+  - name: ShardsUnowned and WorkersLimited believe only the leader, and ignore short problems
+    interval: 1m
+    input_series:
+      - {series: 'leasehold_is_leader{instance="a"}', values: 1x30}
+      - {series: 'leasehold_is_leader{instance="b"}', values: 0x30}
+      - {series: 'leasehold_unowned_shards{instance="a", prefix="orders"}', values: 9x3 0x5 40x20}
+      - {series: 'leasehold_unowned_shards{instance="b", prefix="orders"}', values: 99x30}
+      - {series: 'leasehold_limited_workers{instance="a", prefix="orders"}', values: 20x2 0x6 1x5 0 1x13}
+      - {series: 'leasehold_limited_workers{instance="b", prefix="orders"}', values: 9x30}
+    alert_rule_test:
+      - {alertname: ShardsUnowned, eval_time: 14m}
+      - alertname: ShardsUnowned
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {service: leasehold, severity: ticket, prefix: orders}
+            exp_annotations:
+              summary: "Shards with the prefix orders have no owner: 40."
+              runbook: docs/alerts.md#shardsunowned
+      - {alertname: WorkersLimited, eval_time: 19m}
+      - alertname: WorkersLimited
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {service: leasehold, severity: ticket, prefix: orders}
+            exp_annotations:
+              summary: "Shard workers with the prefix orders have work that fails or hangs: 1."
+              runbook: docs/alerts.md#workerslimited
+
   - name: LateWrite and LimitReached fire for 15 minutes after one refusal, and not after a restart
     interval: 1m
     input_series:

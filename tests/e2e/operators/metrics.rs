@@ -11,7 +11,7 @@ use leasehold_testkit::{Daemon, free_address};
 use super::{move_store_to_small_disk, run, run_ok, wait_until_unreachable};
 use crate::harness::timing::{eventually, wait_for_status};
 use crate::harness::wire::{self, acquire};
-use crate::harness::{Cluster, Options, full_disk, wait_for};
+use crate::harness::{Cluster, Options, full_disk, text, wait_for};
 use crate::security::SecurityFiles;
 
 const PREFIXES: &str = "prefixes = ['jobs/', 'jobs/nightly/']\n";
@@ -109,6 +109,17 @@ async fn renew_late(cluster: &Cluster) {
     eventually("a late renewal", attempt).await;
 }
 
+/// Creates a group of four shards, whose only worker runs one. Returns the tokens of the shard and
+/// the worker.
+async fn start_group(cluster: &Cluster) -> [String; 2] {
+    let shard = run_ok(cluster, "acquire jobs/g --slots 4 --ttl 1h").await;
+    let join =
+        ["acquire", "jobs/g/workers/a", "--holder=a", "--note=shards=4 capacity=1", "--ttl=1h"];
+    let output = cluster.cli(&[&join[..], &["--timeout=1m"]].concat()).await;
+    assert!(output.status.success(), "{output:?}");
+    [shard, text(&output)].map(|it| it.split_whitespace().next().unwrap().to_owned())
+}
+
 #[tokio::test]
 async fn each_event_updates_its_metric_and_clients_cannot_increase_cardinality() {
     let files = SecurityFiles::new();
@@ -180,6 +191,16 @@ async fn each_event_updates_its_metric_and_clients_cannot_increase_cardinality()
 
     run_ok(&cluster, "cluster set claims_max 100").await;
     tracker.wait_for(&cluster, &["limit_max{limit=claims_max} +282"]).await;
+    let [shard, worker] = start_group(&cluster).await;
+    tracker.wait_for(&cluster, &["unowned_shards{prefix=jobs/} +9", "limited_workers +3"]).await;
+    let report = run(&cluster, "--timeout=1m doctor").await.1;
+    for finding in ["3 of the 4 shards of jobs/g have no owner", "claims are refused: a runs 1"] {
+        assert!(report.contains(finding), "{report}");
+    }
+    run_ok(&cluster, &format!("release jobs/g/workers/a --token {worker}")).await;
+    tracker.wait_for(&cluster, &["limited_workers{prefix=jobs/} -3", "unowned_shards +0"]).await;
+    run_ok(&cluster, &format!("release jobs/g --token {shard}")).await;
+    tracker.wait_for(&cluster, &["unowned_shards -9"]).await;
     files.write("grant.keys", "no key");
     tracker.wait_for(&cluster, &["file_invalid +3"]).await;
     super::doctor::sign(&files, "server", "127.0.0.1", 4000);
@@ -234,7 +255,8 @@ async fn the_lease_count_metric_is_correct_after_a_snapshot_install() {
     let mut cluster = Cluster::start_with(3, Options { node_config, ..Options::default() }).await;
     let follower = (cluster.wait_for_leader().await + 1) % 3;
     cluster.kill(follower);
-    for number in 0..30 {
+    start_group(&cluster).await;
+    for number in 0..28 {
         cluster
             .acquire(acquire(&format!("r{number}"), "h", Duration::from_secs(3_600)))
             .await
@@ -251,7 +273,11 @@ async fn the_lease_count_metric_is_correct_after_a_snapshot_install() {
     };
     eventually("30 leases", has_all).await;
     let metrics = get_from(&cluster.nodes[follower], "/metrics").1;
-    assert!(metrics.contains("grants_total{prefix=\"other\"} 0\n"), "{metrics}");
+    for (name, value) in
+        [("grants_total", "0"), ("unowned_shards", "3.0"), ("limited_workers", "1.0")]
+    {
+        assert!(metrics.contains(&format!("{name}{{prefix=\"other\"}} {value}\n")), "{metrics}");
+    }
     // A grant from the queue turns a waiter into a lease.
     run(&cluster, "acquire next --ttl 1s").await;
     run_ok(&cluster, "acquire next --ttl 1h --wait 1m").await;

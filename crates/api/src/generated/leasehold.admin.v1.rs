@@ -1373,6 +1373,32 @@ pub struct DiagnoseResponse {
     /// address.
     #[prost(uint64, tag = "23")]
     pub started_ms: u64,
+    /// Only from a node: the shard groups that have unowned shards or limited workers; at most 16. It omits the groups for
+    /// which the caller lacks the `inspect` permission.
+    #[prost(message, repeated, tag = "24")]
+    pub degraded_groups: ::prost::alloc::vec::Vec<ShardGroup>,
+}
+/// The workers that share the slots of a semaphore, as the client libraries' shards do.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ShardGroup {
+    /// The name of the semaphore.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The number of shards.
+    #[prost(uint32, tag = "2")]
+    pub shards: u32,
+    /// The number of shards that are free or in lock-delay.
+    #[prost(uint64, tag = "3")]
+    pub unowned_shards: u64,
+    /// The number of workers.
+    #[prost(uint64, tag = "4")]
+    pub workers: u64,
+    /// The number of workers that have lowered their capacity, because they cannot run more shards.
+    #[prost(uint64, tag = "5")]
+    pub limited_workers: u64,
+    /// The number of working shards of each limited worker, by its name; at most 8.
+    #[prost(map = "string, uint32", tag = "6")]
+    pub capacities: ::std::collections::HashMap<::prost::alloc::string::String, u32>,
 }
 /// A setting of the cluster, with values as in the config.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1454,6 +1480,10 @@ pub struct HistoryRequest {
     /// expired, revoked and force-released ones. The newest are returned. With 0, a node returns no claims.
     #[prost(uint32, tag = "5")]
     pub limit: u32,
+    /// Omits the live claims under GROUP/workers/ for each shard group in `resources`, so that a large group hides no other
+    /// resources.
+    #[prost(bool, tag = "6")]
+    pub skip_workers: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HistoryResponse {
@@ -1603,6 +1633,9 @@ pub struct ResourceSummary {
     /// The slots of each holder, if the resource has slots.
     #[prost(message, optional, tag = "5")]
     pub slot_map: ::core::option::Option<super::super::lease::v1::SlotMap>,
+    /// The number of workers, if the resource is a shard group.
+    #[prost(uint64, tag = "6")]
+    pub workers: u64,
 }
 /// The record of a Revoke or ForceRelease call.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -297,7 +297,8 @@ pub(crate) async fn run(common: &Common, args: &HistoryArgs) -> Result<Exit, Fai
         return Err(Failure::usage(format!("{name} is a slot; specify its resource, {whole}")));
     }
     let (prefix, to_ms) = (name.clone(), at.map_or(0, |(_, last)| last));
-    let query = HistoryQuery { prefix, exact: !is_prefix, from_ms: 0, to_ms, limit: *limit };
+    let query =
+        HistoryQuery { prefix, exact: !is_prefix, to_ms, limit: *limit, ..Default::default() };
     let mut history = common.inspector()?.history(query).await?;
     history.claims.retain(|claim| at.is_none_or(|(_, last)| (1..=last).contains(&claim.since_ms)));
     let report = Report { history, at_ms: *at, is_prefix };

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use leasehold_access::Permission;
 use leasehold_access::rpcs::{self, Rpc};
 use leasehold_api::pb::admin::v1::{self as pb, ClaimState};
 use leasehold_api::pb::lease::v1::StatusRequest;
@@ -9,7 +10,8 @@ use leasehold_api::{Problem, kind_to_wire};
 use leasehold_core::{LeaseState, LeaseView, ResourceClaims, ResourceView};
 use leasehold_host::Context;
 use leasehold_types::{
-    BadField, ClaimAnswer, Fault, LeaseTime, SlotMap, Standing, resource_of_slot,
+    BadField, ClaimAnswer, Fault, LeaseTime, SlotMap, Standing, WorkerNote, group_of_worker,
+    resource_of_slot,
 };
 
 use crate::admission::Policy;
@@ -22,6 +24,9 @@ const RESOURCES_MAX: usize = 100;
 /// response covers one resource or several.
 const LISTED_CLAIMS_MAX: usize = 100;
 const OVERVIEW_CLAIMS_MAX: usize = 8;
+/// The maximum number of degraded shard groups in a response, and of those that it visits.
+const GROUPS_MAX: usize = 16;
+const GROUP_VISITS_MAX: usize = 4_096;
 
 impl Call for pb::DiagnoseRequest {
     const RPC: Rpc = rpcs::DIAGNOSE;
@@ -45,9 +50,19 @@ impl Call for pb::DiagnoseRequest {
             election_max_us: timing.election_max.as_micros() as u64,
             node: Some(StatusRequest {}.serve(pipeline, context.clone()).await?),
             configured_settings: pipeline.written_settings.compare(&pipeline.node).await,
+            degraded_groups: degraded_groups(pipeline, &context),
             ..monitor.diagnose(&context).await
         })
     }
+}
+
+fn degraded_groups(pipeline: &Pipeline, context: &Context) -> Vec<pb::ShardGroup> {
+    let groups = pipeline.recorder.shard_groups.lock();
+    let may_inspect = |name: &str| {
+        [name, &format!("{name}/workers/")].iter().all(|it| context.may(Permission::Inspect, it))
+    };
+    let visible = groups.degraded().take(GROUP_VISITS_MAX).filter(|(name, _)| may_inspect(name));
+    visible.take(GROUPS_MAX).map(|(name, group)| group.to_wire(name)).collect()
 }
 
 impl Call for pb::RecordBackupRequest {
@@ -117,6 +132,7 @@ impl Call for pb::HistoryRequest {
                 holders: view.holders,
                 queue_length: view.queue_length,
                 may_force: may_force(view.resource.as_str()),
+                workers: pipeline.recorder.shard_groups.lock().workers(view.resource.as_str()),
                 slot_map: slot_map.map(Into::into),
             });
         }
@@ -130,11 +146,11 @@ async fn read_live(
     pipeline: &Pipeline,
     request: &pb::HistoryRequest,
 ) -> Result<(LeaseTime, Vec<(ResourceView, ResourceClaims, Option<SlotMap>)>), Fault> {
-    let (prefix, exact) = (request.prefix.clone(), request.exact);
+    let pb::HistoryRequest { prefix, exact, skip_workers, .. } = request.clone();
     let read = move |state: &LeaseState| {
         let (views, limit) = match exact {
             true => (Vec::from_iter(state.get(&prefix)), LISTED_CLAIMS_MAX),
-            false => (state.list(&prefix, None, RESOURCES_MAX + 1), OVERVIEW_CLAIMS_MAX),
+            false => (list(state, &prefix, skip_workers), OVERVIEW_CLAIMS_MAX),
         };
         let mut budget = SlotMap::LEASES_MAX;
         let live = views.into_iter().map(|view| {
@@ -152,6 +168,31 @@ async fn read_live(
         reached.wait_for(|it| *it >= revision).await.map_err(|_| Fault::ShuttingDown)?;
     }
     Ok((now, live))
+}
+
+/// The first resources with this prefix, and one more than a response has.
+fn list(state: &LeaseState, prefix: &str, skip_workers: bool) -> Vec<ResourceView> {
+    let (mut views, mut after) = (Vec::<ResourceView>::new(), None::<String>);
+    // A group adds at most one visit, unless names sort after the end of its workers.
+    for _ in 0..2 * (RESOURCES_MAX + 1) {
+        let Some(view) = state.list(prefix, after.as_deref(), 1).pop() else { break };
+        let worker = view.lease.as_ref().filter(|it| WorkerNote::parse(it.note.as_str()).is_some());
+        let name = view.resource.as_str();
+        let group = worker.and_then(|it| group_of_worker(name, it.claim.holder.as_str()));
+        match group
+            .filter(|group| skip_workers && views.iter().any(|it| it.resource.as_str() == *group))
+        {
+            Some(group) => {
+                after = Some(format!("{group}/workers/{}", char::MAX).max(name.to_owned()))
+            }
+            None if views.len() > RESOURCES_MAX => break,
+            None => {
+                after = Some(name.to_owned());
+                views.push(view);
+            }
+        }
+    }
+    views
 }
 
 fn live_claims(

@@ -56,7 +56,14 @@ async fn check(history: &History, booted: u64) {
         ("c", true, 2_991, 9_000, 2, 2_991, true),
     ] {
         let (from_ms, to_ms) = (booted + from, booted + to);
-        let request = pb::HistoryRequest { prefix: prefix.into(), exact, from_ms, to_ms, limit };
+        let request = pb::HistoryRequest {
+            prefix: prefix.into(),
+            exact,
+            from_ms,
+            to_ms,
+            limit,
+            skip_workers: false,
+        };
         let mut answer = history.coverage(&request);
         history.search(&request, &mut answer).await;
         assert_eq!((answer.since_ms - booted, answer.more_leases), (since, more), "{request:?}");

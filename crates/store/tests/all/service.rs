@@ -232,7 +232,14 @@ async fn the_history_has_each_stale_request_and_shows_its_principal_only_to_an_o
     let mut diagnostics = DiagnosticsServiceClient::connect(store.address.clone()).await.unwrap();
     for (prefix, principal) in [("r".into(), "anonymous"), ("rs".into(), "")] {
         // `to_ms` is ignored, because a write is refused only after its lease has ended.
-        let request = HistoryRequest { prefix, exact: true, from_ms: 1, to_ms: 2, limit: 9 };
+        let request = HistoryRequest {
+            prefix,
+            exact: true,
+            from_ms: 1,
+            to_ms: 2,
+            limit: 9,
+            skip_workers: false,
+        };
         let refusals = diagnostics.history(request).await.unwrap().into_inner().refusals;
         let found = refusals.iter().map(|it| (it.token, it.mark, it.is_write, it.count));
         assert_eq!(Vec::from_iter(found), [(6, 7, true, 2), (4, 5, true, 1), (6, 7, false, 2)]);

@@ -5,6 +5,7 @@
 
 mod machines;
 mod members;
+mod shards;
 mod stores;
 
 use std::collections::BTreeMap;
@@ -101,6 +102,7 @@ impl<'a> Checks<'a> {
         checks.check_clocks();
         checks.check_settings();
         checks.check_limits();
+        checks.check_shards();
         checks.responding_servers().for_each(|server| checks.check_machine(server));
         checks.check_configs();
         checks.found.sort_by_key(|finding| finding.severity);
@@ -273,4 +275,12 @@ fn group_by_value<'a>(values: impl Iterator<Item = (String, &'a str)>) -> (usize
     values.for_each(|(value, name)| groups.entry(value).or_default().push(name));
     let each = groups.iter().map(|(value, names)| format!("{value} ({})", names.join(", ")));
     (groups.len(), comma_separated(each))
+}
+
+/// Quotes a name for a command that an operator copies into a shell. Clients choose the names.
+fn shell_word(name: &str) -> String {
+    match name.chars().all(|it| it.is_ascii_alphanumeric() || "/_-.:".contains(it)) {
+        true => name.to_owned(),
+        false => format!("'{}'", name.replace('\'', r"'\''")),
+    }
 }

@@ -5,7 +5,7 @@ use leasehold_clock::first_token_now;
 use leasehold_types::{StoreRefusal, UNBOUND_REMEDY};
 
 use super::Severity::{Degraded, Down, Warning};
-use super::{Checks, group_by_value};
+use super::{Checks, group_by_value, shell_word};
 use crate::inspector::survey::{RefusedLease, Server};
 
 impl Checks<'_> {
@@ -124,13 +124,5 @@ impl Checks<'_> {
              {reset}",
             self.rebuild_instructions(&format!(" --above {token}"))
         )
-    }
-}
-
-/// Quotes a name for a command that an operator copies into a shell. Clients choose the names.
-fn shell_word(name: &str) -> String {
-    match name.chars().all(|it| it.is_ascii_alphanumeric() || "/_-.:".contains(it)) {
-        true => name.to_owned(),
-        false => format!("'{}'", name.replace('\'', r"'\''")),
     }
 }
