@@ -278,6 +278,7 @@ const urgency = row => 2 * Math.sign(row.refusals.length) + Math.sign(row.lost.l
 const emptyRow = name => ({
   name, leases: [], held: [], lost: [], waiting: [], delays: [], refusals: [],
   holders: 0, queueLength: 0, mayForce: false, kind: '', slots: 0, slotMap: null, shares: [],
+  workers: 0,
 });
 /** Whether the response omits leases. With many holders, it has only the oldest leases. */
 const lacksLeases = row => row.holders > row.held.length;
@@ -318,8 +319,10 @@ function rowsOf(answer) {
   const { from, to } = timeWindow();
   const rows = new Map();
   const rowOf = name => rows.get(name) ?? rows.set(name, emptyRow(name)).get(name);
-  for (const { resource, holders, queue_length, may_force, slot_map } of answer?.resources ?? []) {
-    Object.assign(rowOf(resource), { holders, queueLength: queue_length, mayForce: may_force },
+  for (const summary of answer?.resources ?? []) {
+    const { resource, holders, queue_length, may_force, slot_map, workers } = summary;
+    Object.assign(rowOf(resource),
+      { holders, workers, queueLength: queue_length, mayForce: may_force },
       slot_map && { slotMap: slot_map, shares: sharesOf(slot_map) });
   }
   for (const claim of answer?.claims ?? []) {
@@ -351,6 +354,22 @@ function rowsOf(answer) {
   return rows;
 }
 
+/** Removes the rows of a shard group's workers, unless the search leaves the group itself out. */
+function foldWorkers(rows) {
+  for (const { name, leases, held, waiting } of [...rows.values()]) {
+    const suffix = `/workers/${(leases[0] ?? waiting[0])?.holder}`;
+    const group = name.slice(0, -suffix.length);
+    if (!name.endsWith(suffix) || !matchesSearch(group)) continue;
+    const isLive = /^shards=\d/.test(held[0]?.note);
+    if (!isLive && rows.get(group)?.kind !== 'slot') continue;
+    rows.delete(name);
+    // The response has live workers only if no shard has an owner.
+    if (isLive && !rows.has(group)) rows.set(group, emptyRow(group));
+    if (isLive && !rows.get(group).holders) rows.get(group).workers += 1;
+  }
+  return rows;
+}
+
 /** The line below the name of a resource. */
 function summaryOf(row) {
   if (row.lacksClaims) return 'select it to see its holder';
@@ -375,7 +394,8 @@ function summaryOf(row) {
   const detail = row.queueLength ? `${number(row.queueLength)} waiting`
     : !lacksLeases(row) && row.leases.length > row.held.length + 3
       && count(row.leases.length, 'lease');
-  return present([isOutdated() && 'outdated', state, detail]).join(' · ');
+  return present([isOutdated() && 'outdated', state,
+    row.workers && count(row.workers, 'worker'), detail]).join(' · ');
 }
 
 // ---- The drawing ----
@@ -1049,6 +1069,8 @@ function resourcePanel(row) {
           claimLine(lease, 'b', `${slotOf(lease)} token ${shortToken(lease.token)}`)),
         lacksLeases(row) ? html('p.dim', 'Some leases that are still held are not loaded.')
           : !then.length && html('p.dim', 'The history has no lease at this time.')),
+      row.workers && section('Workers', button('', 'showWorkers', {},
+        `Show ${count(row.workers, 'worker')}`)),
       row.slotMap?.slots > SLOT_LANES_MAX && sharesSection(row),
       section(`${row.holders > 1 ? 'Holders' : 'Holder'}${view.at ? ' now' : ''}`,
         row.held.map(holderBlock), more(row.holders, row.held),
@@ -1082,8 +1104,9 @@ const selectedRow = () => rowsOf(answers.detail ?? answers.list).get(view.resour
   ?? emptyRow(view.resource);
 
 function render() {
-  const byName = rowsOf(answers.list);
+  const byName = foldWorkers(rowsOf(answers.list));
   const selected = view.resource && selectedRow();
+  if (selected) selected.workers ||= byName.get(selected.name)?.workers ?? 0;
   if (selected && answers.detail && matchesSearch(selected.name)) {
     byName.set(selected.name, selected);
   }
@@ -1195,6 +1218,7 @@ const goTo = (time, rangeMax = Infinity) => change({
 
 /** The handlers of `data-action`. Each gets the `data-` attributes of its element and the click. */
 const actions = {
+  showWorkers: () => change({ prefix: `${view.resource}/workers/`, resource: '' }),
   askRevoke,
   askForce,
   copyLink,

@@ -222,7 +222,8 @@ fn parse_number(field: &'static str, text: &str) -> Result<u64, BadField> {
 }
 
 fn history_query(text: &str) -> Result<HistoryQuery, BadField> {
-    let mut query = HistoryQuery { limit: HistoryQuery::LIMIT_MAX, ..HistoryQuery::default() };
+    let limit = HistoryQuery::LIMIT_MAX;
+    let mut query = HistoryQuery { limit, skip_workers: true, ..HistoryQuery::default() };
     for (name, value) in text.split('&').filter_map(|pair| pair.split_once('=')) {
         let value = value.replace('+', " ");
         let value = percent_encoding::percent_decode_str(&value).decode_utf8_lossy();

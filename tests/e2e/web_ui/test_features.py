@@ -176,6 +176,24 @@ def test_ownership_is_shown_for_each_of_1024_shards(browser, cluster, ui):
     assert browser.run("return document.querySelector('img')") is None
 
 
+def test_a_shard_group_is_one_row_and_hides_no_other_resource(browser, cluster, ui):
+    join = lambda group, name: cluster.acquire(f"fold/{group}/workers/{name}", name, "--note", "shards=8", ttl="9m")
+    cluster.acquire("fold/busy", "w0", "--slots", 8, ttl="9m")
+    cluster.run("release", "fold/busy/workers/gone", "--token", join("busy", "gone"))
+    # A response has only 100 resources.
+    for group, workers in {"busy": 101, "idle": 2}.items():
+        for number in range(workers):
+            join(group, f"w{number}")
+    cluster.acquire("fold/last", "worker", ttl="9m")
+    browser.open(f"{ui.url}&prefix=fold/")
+    browser.wait_for_resources("fold/busy", "fold/idle", "fold/last")
+    assert "1 of 8 slots · 101 workers" in browser.text("#rows") and "2 workers" in browser.text("#rows")
+    browser.open(f"{ui.url}&prefix=fold/&resource=fold/idle")
+    browser.wait_for_text("#panel", "Show 2 workers")
+    browser.run("document.querySelector('[data-action=showWorkers]').click()")
+    browser.wait_for_resources("fold/idle/workers/w0", "fold/idle/workers/w1")
+
+
 def test_focus_and_selected_text_survive_a_refresh(browser, cluster, ui):
     token = cluster.acquire("steady/b", "worker", ttl="9m")
     browser.open(f"{ui.url}&prefix=steady/")
