@@ -434,6 +434,72 @@ fn steps() -> impl Strategy<Value = Vec<(usize, Step, u64)>> {
     prop::collection::vec((0..WORKERS, step, prop_oneof![0..3_u64, 0..30_u64, 0..150_u64]), 1..20)
 }
 
+/// Takes the number of shards, the slots on which all work fails, and the steps.
+fn check((count, poison, steps): (usize, u16, Vec<(usize, Step, u64)>), states: &States) {
+    let mut world = World {
+        states,
+        start: Instant::now(),
+        now: 0,
+        next_token: 0,
+        slots: vec![None; count],
+        queue: VecDeque::new(),
+        members: BTreeMap::new(),
+        processes: Vec::new(),
+        poison,
+        starts: 0,
+        idle: vec![(0, 0); count],
+    };
+    for (name, step, seconds) in steps {
+        world.step(name, step, seconds);
+    }
+
+    // Under lasting faults, the failing workers try again ever more rarely.
+    world.run(RECOVERY);
+    world.idle.iter_mut().for_each(|(_, total)| *total = 0);
+    world.run(3 * RECOVERY);
+    let worst = world.idle.iter().map(|(_, total)| *total).max().unwrap_or(0);
+    let active = || world.processes.iter().filter(|it| it.is_active());
+    let cost = active().map(|it| match it.fault() {
+        Some(Fault::Fails { after, .. }) => 2 * after + TTL,
+        Some(Fault::RefusedTokens) => TTL,
+        _ => 0,
+    });
+    assert!(worst <= 6 * cost.sum::<u64>() + 2 * TTL, "a shard was idle for {worst} s");
+    let is_mixed = active().any(|it| it.fault.is_some()) && active().any(|it| it.fault.is_none());
+    states.reach_if(is_mixed, "a lasting fault beside a healthy worker");
+
+    world.poison = 0;
+    (0..WORKERS).for_each(|name| world.step(name, Step::Heal, 0));
+    world.processes.iter_mut().for_each(|process| process.fault = None);
+    world.run(RECOVERY);
+    let starts = world.starts;
+    world.run(2 * RECOVERY);
+    world.check_settled(starts);
+
+    // A join and a departure move only that worker's share.
+    let owned = world.slots.iter().flatten().count();
+    world.step(WORKERS, Step::Join { at_most: None }, TTL);
+    let share = world.shares()[1][&rank(WORKERS)];
+    world.check_settled(starts + share);
+    world.step(WORKERS, Step::Leave, TTL);
+    world.check_settled(starts + 2 * share - (count - owned));
+
+    // A worker whose work hangs collects no shards during a rollout of the others.
+    world.step(WORKERS, Step::Join { at_most: None }, TTL);
+    world.step(WORKERS, Step::Inject(Fault::Deadlocks), 0);
+    let others = world.processes.iter().filter(|it| it.is_active() && it.name != WORKERS);
+    let others = Vec::from_iter(others.map(|it| (it.name, it.note.at_most)));
+    let (hung, mut largest_share) = (world.processes.len() - 1, share);
+    for (name, at_most) in others.repeat(2) {
+        world.step(name, Step::Leave, 2);
+        largest_share = largest_share.max(world.shares()[1][&rank(WORKERS)]);
+        world.step(name, Step::Join { at_most }, 2);
+    }
+    world.run(TTL);
+    assert!(world.held(hung) <= largest_share, "the hung worker has collected shards");
+    assert!(world.held(hung) <= share || world.processes[hung].note.capacity.is_some());
+}
+
 #[test]
 fn no_shard_stays_idle_beside_a_healthy_worker_and_the_shares_settle_after_the_faults() {
     let required = [
@@ -446,69 +512,20 @@ fn no_shard_stays_idle_beside_a_healthy_worker_and_the_shares_settle_after_the_f
     ];
     let poison = prop_oneof![3 => Just(0), 1 => (0..4).prop_map(|slot| 1_u16 << slot)];
     let cases = (1..=13_usize, poison, steps());
-    leasehold_sequences::check(300, cases, &required, |(count, poison, steps), states| {
-        let mut world = World {
-            states,
-            start: Instant::now(),
-            now: 0,
-            next_token: 0,
-            slots: vec![None; count],
-            queue: VecDeque::new(),
-            members: BTreeMap::new(),
-            processes: Vec::new(),
-            poison,
-            starts: 0,
-            idle: vec![(0, 0); count],
-        };
-        for (name, step, seconds) in steps {
-            world.step(name, step, seconds);
-        }
+    leasehold_sequences::check(300, cases, &required, check);
+}
 
-        // Under lasting faults, the failing workers try again ever more rarely.
-        world.run(RECOVERY);
-        world.idle.iter_mut().for_each(|(_, total)| *total = 0);
-        world.run(3 * RECOVERY);
-        let worst = world.idle.iter().map(|(_, total)| *total).max().unwrap_or(0);
-        let active = || world.processes.iter().filter(|it| it.is_active());
-        let cost = active().map(|it| match it.fault() {
-            Some(Fault::Fails { after, .. }) => 2 * after + TTL,
-            Some(Fault::RefusedTokens) => TTL,
-            _ => 0,
-        });
-        assert!(worst <= 6 * cost.sum::<u64>() + 2 * TTL, "a shard was idle for {worst} s");
-        let is_mixed =
-            active().any(|it| it.fault.is_some()) && active().any(|it| it.fault.is_none());
-        states.reach_if(is_mixed, "a lasting fault beside a healthy worker");
-
-        world.poison = 0;
-        (0..WORKERS).for_each(|name| world.step(name, Step::Heal, 0));
-        world.processes.iter_mut().for_each(|process| process.fault = None);
-        world.run(RECOVERY);
-        let starts = world.starts;
-        world.run(2 * RECOVERY);
-        world.check_settled(starts);
-
-        // A join and a departure move only that worker's share.
-        let owned = world.slots.iter().flatten().count();
-        world.step(WORKERS, Step::Join { at_most: None }, TTL);
-        let share = world.shares()[1][&rank(WORKERS)];
-        world.check_settled(starts + share);
-        world.step(WORKERS, Step::Leave, TTL);
-        world.check_settled(starts + 2 * share - (count - owned));
-
-        // A worker whose work hangs collects no shards during a rollout of the others.
-        world.step(WORKERS, Step::Join { at_most: None }, TTL);
-        world.step(WORKERS, Step::Inject(Fault::Deadlocks), 0);
-        let others = world.processes.iter().filter(|it| it.is_active() && it.name != WORKERS);
-        let others = Vec::from_iter(others.map(|it| (it.name, it.note.at_most)));
-        let (hung, mut largest_share) = (world.processes.len() - 1, share);
-        for (name, at_most) in others.repeat(2) {
-            world.step(name, Step::Leave, 2);
-            largest_share = largest_share.max(world.shares()[1][&rank(WORKERS)]);
-            world.step(name, Step::Join { at_most }, 2);
-        }
-        world.run(TTL);
-        assert!(world.held(hung) <= largest_share, "the hung worker has collected shards");
-        assert!(world.held(hung) <= share || world.processes[hung].note.capacity.is_some());
-    });
+/// Random sequences find this too rarely.
+#[test]
+fn the_queued_claims_of_failing_workers_do_not_take_their_failed_shards_back() {
+    let join = Step::Join { at_most: None };
+    let fails_late = Step::Inject(Fault::Fails { slots: u16::MAX, after: 31 });
+    let steps = vec![
+        (3, join, 0),
+        (3, Step::Inject(Fault::RefusedTokens), 0),
+        (0, join, 0),
+        (1, join, 0),
+        (1, fails_late, 0),
+    ];
+    check((3, 0, steps), &States::default());
 }
