@@ -343,11 +343,12 @@ func (g *modelGroup) deal() map[*modelProcess]int {
 	return dealt
 }
 
-// checkSettled checks that the shares are even, and that work has started this often in total.
+// checkSettled checks that the shares are even, that no worker is limited, and that work has started this often.
 func (g *modelGroup) checkSettled(starts int) {
 	dealt := g.deal()
 	for _, p := range slices.DeleteFunc(slices.Clone(g.processes), func(p *modelProcess) bool { return !p.isActive() }) {
 		g.expect(g.held(p) == dealt[p] && p.actions.stats.RunningShards == dealt[p], "a worker has %d shards, want %d", g.held(p), dealt[p])
+		g.expect(p.actions.note.capacity == unlimited, "a worker still announces a capacity")
 	}
 	g.expect(g.starts == starts, "work has started %d times, want %d", g.starts, starts)
 }

@@ -404,10 +404,12 @@ impl World<'_> {
         [active().map(|(at, it)| (rank(it.name), self.held(at))).collect(), dealt]
     }
 
-    /// Checks that the shares are even, and that work has started `starts` times in total.
+    /// Checks that the shares are even, that no worker is limited, and that work has started
+    /// `starts` times in total.
     fn check_settled(&self, starts: usize) {
         let [held, dealt] = self.shares();
         assert_eq!((held, self.starts), (dealt, starts), "at {} s", self.now);
+        assert!(self.processes.iter().all(|it| !it.is_active() || it.note.capacity.is_none()));
         assert!((0..self.slots.len()).all(|it| self.slots[it].is_none() || self.is_served(it)));
     }
 }
