@@ -379,7 +379,8 @@ func (l *Lease) finish(why string, how ending) *cancellation {
 	l.invalidate(l.lostBecause(why), how)
 	l.isFinished = true
 	skipsLockDelay := !l.isInUse || how == byRelease && l.options.HoldAtLeast == 0
-	defer l.client.forget(l)
+	l.client.forget(l) // First, because the Cancel may switch clusters only if the client holds no lease.
+	defer l.client.claims.Done()
 	request := cancelRequest{RequestID: l.requestID, WorkStopped: skipsLockDelay, IsAbandoned: l.isInUse && !isComplete}
 	return l.client.cancel(request, l.ttl, "resource", l.fencedAs, "token", l.token)
 }

@@ -65,7 +65,6 @@ func (c *Client) forget(lease *Lease) {
 		delete(c.resources, lease.resource)
 	}
 	c.cluster.removeLease()
-	c.claims.Done()
 }
 
 func (c *Client) holds(resource string) bool {
