@@ -380,6 +380,7 @@ func (l *Lease) finish(why string, how ending) *cancellation {
 	l.isFinished = true
 	skipsLockDelay := !l.isInUse || how == byRelease && l.options.HoldAtLeast == 0
 	l.client.forget(l) // First, because the Cancel may switch clusters only if the client holds no lease.
+	// Close waits for the lease since keep. That ends only here, after the Cancel is counted.
 	defer l.client.claims.Done()
 	request := cancelRequest{RequestID: l.requestID, WorkStopped: skipsLockDelay, IsAbandoned: l.isInUse && !isComplete}
 	return l.client.cancel(request, l.ttl, "resource", l.fencedAs, "token", l.token)
