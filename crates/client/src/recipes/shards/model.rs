@@ -437,7 +437,7 @@ fn steps() -> impl Strategy<Value = Vec<(usize, Step, u64)>> {
 }
 
 /// Takes the number of shards, the slots on which all work fails, and the steps.
-fn check((count, poison, steps): (usize, u16, Vec<(usize, Step, u64)>), states: &States) {
+fn run_sequence((count, poison, steps): (usize, u16, Vec<(usize, Step, u64)>), states: &States) {
     let mut world = World {
         states,
         start: Instant::now(),
@@ -514,7 +514,7 @@ fn no_shard_stays_idle_beside_a_healthy_worker_and_the_shares_settle_after_the_f
     ];
     let poison = prop_oneof![3 => Just(0), 1 => (0..4).prop_map(|slot| 1_u16 << slot)];
     let cases = (1..=13_usize, poison, steps());
-    leasehold_sequences::check(300, cases, &required, check);
+    leasehold_sequences::check(300, cases, &required, run_sequence);
 }
 
 /// Random sequences find this too rarely.
@@ -529,5 +529,5 @@ fn the_queued_claims_of_failing_workers_do_not_take_their_failed_shards_back() {
         (1, join, 0),
         (1, fails_late, 0),
     ];
-    check((3, 0, steps), &States::default());
+    run_sequence((3, 0, steps), &States::default());
 }
