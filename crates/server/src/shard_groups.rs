@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use leasehold_api::pb::admin::v1 as pb;
 use leasehold_core::LeaseState;
-use leasehold_types::{Event, EventKind, LeaseKind, WorkerNote, group_of_worker};
+use leasehold_types::{Event, EventKind, LeaseKind, WORKERS_INFIX, WorkerNote, group_of_worker};
 
 /// The maximum number of workers that a report names for one group.
 const WORKERS_LISTED_MAX: usize = 8;
@@ -59,7 +59,8 @@ impl ShardGroups {
             groups.update(name.as_str(), |group| group.owned = leases as u64);
         }
         let names = state.counts().map(|(name, ..)| name.as_str());
-        let views = names.filter(|name| name.contains("/workers/")).filter_map(|it| state.get(it));
+        let views =
+            names.filter(|name| name.contains(WORKERS_INFIX)).filter_map(|it| state.get(it));
         for lease in views.filter_map(|view| view.lease) {
             if lease.claim.kind == LeaseKind::Exclusive {
                 let (resource, holder) = (&lease.claim.resource, &lease.claim.holder);

@@ -58,4 +58,4 @@ pub use table::{Codes, GrpcStatus, Metadata, MetadataLookup, exit_code};
 pub use terms::{ClaimOptions, LeaseInLockDelay, LeaseKind, SlotCount};
 pub use text::{check_text, from_hex};
 pub use unknown_error::UnknownError;
-pub use worker_note::{WorkerNote, group_of_worker};
+pub use worker_note::{WORKERS_INFIX, WorkerNote, group_of_worker};

@@ -2,6 +2,9 @@
 
 use core::fmt;
 
+/// The part of `GROUP/workers/NAME` between the names of the group and of the worker.
+pub const WORKERS_INFIX: &str = "/workers/";
+
 /// The note of the lease `GROUP/workers/NAME`, such as `shards=64 at_most=8 capacity=3`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WorkerNote {
@@ -38,5 +41,5 @@ impl fmt::Display for WorkerNote {
 
 /// Returns `GROUP` if `resource` is `GROUP/workers/HOLDER`, the name of a worker's own lease.
 pub fn group_of_worker<'a>(resource: &'a str, holder: &str) -> Option<&'a str> {
-    resource.strip_suffix(holder)?.strip_suffix("/workers/")
+    resource.strip_suffix(holder)?.strip_suffix(WORKERS_INFIX)
 }

@@ -10,8 +10,8 @@ use leasehold_api::{Problem, kind_to_wire};
 use leasehold_core::{LeaseState, LeaseView, ResourceClaims, ResourceView};
 use leasehold_host::Context;
 use leasehold_types::{
-    BadField, ClaimAnswer, Fault, LeaseTime, SlotMap, Standing, WorkerNote, group_of_worker,
-    resource_of_slot,
+    BadField, ClaimAnswer, Fault, LeaseTime, SlotMap, Standing, WORKERS_INFIX, WorkerNote,
+    group_of_worker, resource_of_slot,
 };
 
 use crate::admission::Policy;
@@ -59,7 +59,8 @@ impl Call for pb::DiagnoseRequest {
 fn degraded_groups(pipeline: &Pipeline, context: &Context) -> Vec<pb::ShardGroup> {
     let groups = pipeline.recorder.shard_groups.lock();
     let may_inspect = |name: &str| {
-        [name, &format!("{name}/workers/")].iter().all(|it| context.may(Permission::Inspect, it))
+        let workers = format!("{name}{WORKERS_INFIX}");
+        [name, &workers].iter().all(|it| context.may(Permission::Inspect, it))
     };
     let visible = groups.degraded().take(GROUP_VISITS_MAX).filter(|(name, _)| may_inspect(name));
     visible.take(GROUPS_MAX).map(|(name, group)| group.to_wire(name)).collect()
@@ -183,7 +184,7 @@ fn list(state: &LeaseState, prefix: &str, skip_workers: bool) -> Vec<ResourceVie
             .filter(|group| skip_workers && views.iter().any(|it| it.resource.as_str() == *group))
         {
             Some(group) => {
-                after = Some(format!("{group}/workers/{}", char::MAX).max(name.to_owned()))
+                after = Some(format!("{group}{WORKERS_INFIX}{}", char::MAX).max(name.to_owned()))
             }
             None if views.len() > RESOURCES_MAX => break,
             None => {

@@ -1,6 +1,7 @@
 //! Checks that the shards of the client libraries have owners, and that their workers are healthy.
 
 use leasehold_api::pb::admin::v1::ShardGroup;
+use leasehold_types::WORKERS_INFIX;
 
 use super::Severity::Warning;
 use super::{Checks, comma_separated, shell_word};
@@ -13,7 +14,8 @@ impl Checks<'_> {
         let newest = current.max_by_key(|it| it.member().map(|node| node.applied_index));
         for group in newest.iter().flat_map(|node| &node.answer.degraded_groups) {
             let ShardGroup { name, shards, unowned_shards, workers, limited_workers, .. } = group;
-            let list = format!("`leasehold list {}`", shell_word(&format!("{name}/workers/")));
+            let list =
+                format!("`leasehold list {}`", shell_word(&format!("{name}{WORKERS_INFIX}")));
             if *limited_workers > 0 {
                 let mut each = Vec::from_iter(&group.capacities);
                 each.sort();

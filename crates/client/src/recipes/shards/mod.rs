@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::Shared;
-use leasehold_types::{BadField, WorkerNote};
+use leasehold_types::{BadField, WORKERS_INFIX, WorkerNote};
 use tokio::sync::{Mutex, Notify, mpsc, oneshot};
 
 use crate::error::{Error, shutdown_error};
@@ -74,7 +74,7 @@ impl Client {
     /// permissions `hold` and `inspect` for `GROUP` and `GROUP/workers/`.
     pub fn shards(&self, group: &str, count: u32, worker: &str) -> ShardsBuilder {
         let claim = |resource: &str| self.acquire(resource).holder(worker).wait(Duration::MAX);
-        let prefix = format!("{group}/workers/");
+        let prefix = format!("{group}{WORKERS_INFIX}");
         ShardsBuilder(Options {
             slot: claim(group).slots(count),
             membership: claim(&format!("{prefix}{worker}")),
