@@ -19,14 +19,26 @@ pub enum Permission {
     Write,
     /// End the lease of another client.
     Force,
+    /// Back up the cluster and the store, and so read every value.
+    Backup,
+    /// Prune the store's marks under a prefix. A wrong floor can lock out the prefix's holders.
+    Prune,
     /// Change the cluster or the store as a whole.
     Admin,
 }
 
 impl Permission {
     /// All permissions.
-    pub const ALL: [Self; 6] =
-        [Self::Hold, Self::Inspect, Self::Read, Self::Write, Self::Force, Self::Admin];
+    pub const ALL: [Self; 8] = [
+        Self::Hold,
+        Self::Inspect,
+        Self::Read,
+        Self::Write,
+        Self::Force,
+        Self::Backup,
+        Self::Prune,
+        Self::Admin,
+    ];
 
     /// The permission's name in the access file.
     pub const fn as_str(self) -> &'static str {
@@ -36,7 +48,19 @@ impl Permission {
             Self::Read => "read",
             Self::Write => "write",
             Self::Force => "force",
+            Self::Backup => "backup",
+            Self::Prune => "prune",
             Self::Admin => "admin",
+        }
+    }
+
+    /// Whether a rule with this permission for `resources` also gives the permission `other`.
+    pub(crate) fn includes(self, other: Self, resources: &str) -> bool {
+        match (self, other) {
+            (Self::Admin, Self::Backup | Self::Prune) => resources.is_empty(),
+            // A prune lists the live leases, because its floor must stay below their tokens.
+            (Self::Prune, Self::Inspect) => true,
+            _ => self == other,
         }
     }
 }

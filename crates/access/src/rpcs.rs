@@ -51,7 +51,7 @@ macro_rules! rpcs {
 }
 
 use Needs::{AnyPermission, Nothing, OfClaim, Prefix, Resource, Server};
-use Permission::{Admin, Force, Hold, Inspect, Read, Write};
+use Permission::{Admin, Backup, Force, Hold, Inspect, Prune, Read, Write};
 
 const OWNER: &str =
     "the request id or the owner's token is enough, so that a rule change cannot end a lease";
@@ -78,7 +78,7 @@ rpcs! {
         READDRESS = "Readdress" Server(Admin);
         PING = "Ping" AnyPermission;
         CONFIGURE = "Configure" Server(Admin);
-        CLUSTER_BACKUP = "Backup" Server(Admin);
+        CLUSTER_BACKUP = "Backup" Server(Backup);
         TRANSFER_LEADER = "TransferLeader" Server(Admin);
         REVOKE = "Revoke" Resource(Force);
         FORCE_RELEASE = "ForceRelease" Resource(Force);
@@ -86,7 +86,7 @@ rpcs! {
     "leasehold.admin.v1.DiagnosticsService": {
         DIAGNOSE = "Diagnose" AnyPermission;
         HISTORY = "History" Prefix(Inspect);
-        RECORD_BACKUP = "RecordBackup" Server(Admin);
+        RECORD_BACKUP = "RecordBackup" Server(Backup);
     }
     "leasehold.store.v1.StoreService": {
         STORE_WRITE = "Write" Resource(Write);
@@ -96,10 +96,10 @@ rpcs! {
         STORE_STATUS = "Status" AnyPermission;
     }
     "leasehold.store.v1.StoreAdminService": {
-        STORE_BACKUP = "Backup" Server(Admin);
+        STORE_BACKUP = "Backup" Server(Backup);
         STORE_ADOPT = "Adopt" Server(Admin);
         STORE_RESET_MARK = "ResetMark" Server(Admin);
         STORE_LOWER_FLOOR = "LowerFloor" Server(Admin);
-        STORE_PRUNE = "Prune" Server(Admin);
+        STORE_PRUNE = "Prune" Prefix(Prune);
     }
 }

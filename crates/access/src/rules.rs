@@ -37,6 +37,15 @@ pub struct Rule {
     may: Vec<Permission>,
 }
 
+impl Rule {
+    /// The resource patterns for which this rule gives the permission.
+    fn resources_of(&self, permission: Permission) -> impl Iterator<Item = &String> {
+        let gives =
+            move |resources: &&String| self.may.iter().any(|it| it.includes(permission, resources));
+        self.resources.iter().filter(gives)
+    }
+}
+
 /// The access file is not valid.
 #[derive(Debug, thiserror::Error)]
 pub enum BadRules {
@@ -122,18 +131,17 @@ impl Rules {
         scope: Scope<'_>,
     ) -> Option<&Rule> {
         self.rules.iter().find(|rule| {
-            (scope == Scope::AnyPermission || rule.may.contains(&permission))
-                && rule.resources.iter().any(|resources| scope.is_within(resources))
+            (scope == Scope::AnyPermission
+                || rule.resources_of(permission).any(|resources| scope.is_within(resources)))
                 && rule.principals.iter().any(|pattern| pattern.matches(principal))
         })
     }
 
     /// The resource patterns of all rules that give `principal` this permission.
     pub fn resources_of(&self, principal: &Principal, permission: Permission) -> Vec<String> {
-        let rules = self.rules.iter().filter(|rule| {
-            rule.may.contains(&permission) && rule.principals.iter().any(|it| it.matches(principal))
-        });
-        rules.flat_map(|rule| rule.resources.iter().cloned()).collect()
+        let rules =
+            self.rules.iter().filter(|rule| rule.principals.iter().any(|it| it.matches(principal)));
+        rules.flat_map(|rule| rule.resources_of(permission).cloned()).collect()
     }
 
     /// The principal that a bearer token authenticates.

@@ -25,7 +25,8 @@ use crate::harness::timing::stable_cluster_with;
 use crate::harness::wire::{self, acquire, reason};
 use crate::harness::{Cluster, TIMEOUT};
 
-const PERMISSIONS: [&str; 6] = ["hold", "inspect", "read", "write", "force", "admin"];
+const PERMISSIONS: [&str; 8] =
+    ["hold", "inspect", "read", "write", "force", "backup", "prune", "admin"];
 /// Longer than the test.
 const TTL: Duration = Duration::from_secs(3_600);
 const LEASES: &str = "leasehold.lease.v1.LeaseService";
@@ -47,7 +48,10 @@ enum Requirement {
     InspectPrefix(&'static str),
     /// The permission `hold` for at least one resource.
     HoldAny,
+    /// The permission `prune` for all names with this prefix.
+    PrunePrefix(&'static str),
     Nothing,
+    Backup,
     Admin,
     AnyPermission,
     /// No rule allows the message, because its token or its proof belongs to another client.
@@ -142,7 +146,7 @@ fn table(leases: &Leases) -> Vec<Case> {
         row(diagnostics, "History", history.encode_to_vec(), needs);
     }
     row(diagnostics, "Diagnose", Vec::new(), AnyPermission);
-    row(diagnostics, "RecordBackup", Vec::new(), Admin);
+    row(diagnostics, "RecordBackup", Vec::new(), Requirement::Backup);
 
     let (write, read) =
         (Permissions(&["write"], "t/owned"), Permissions(&["read", "write"], "t/owned"));
@@ -198,11 +202,19 @@ fn table(leases: &Leases) -> Vec<Case> {
     row(operators, "Ping", Vec::new(), AnyPermission);
     let transfer = admin::TransferLeaderRequest { to_node_id: u64::MAX };
     row(operators, "TransferLeader", transfer.encode_to_vec(), Admin);
-    for method in ["NodeInfo", "Init", "ChangeMembers", "Readdress", "Configure", "Backup"] {
+    for method in ["NodeInfo", "Init", "ChangeMembers", "Readdress", "Configure"] {
         row(operators, method, Vec::new(), Admin);
     }
-    for method in ["Backup", "Adopt", "ResetMark", "LowerFloor", "Prune"] {
-        row("leasehold.store.v1.StoreAdminService", method, Vec::new(), Admin);
+    let store_operators = "leasehold.store.v1.StoreAdminService";
+    for service in [operators, store_operators] {
+        row(service, "Backup", Vec::new(), Requirement::Backup);
+    }
+    for method in ["Adopt", "ResetMark", "LowerFloor"] {
+        row(store_operators, method, Vec::new(), Admin);
+    }
+    for prefix in ["", "t", "t/", "t/owned"] {
+        let prune = store::PruneRequest { prefix: prefix.into(), ..Default::default() };
+        row(store_operators, "Prune", prune.encode_to_vec(), Requirement::PrunePrefix(prefix));
     }
     let of_both = rows.iter().filter(|row| row.method.starts_with(diagnostics));
     let to_store = Vec::from_iter(of_both.map(|row| Case { is_for_store: true, ..row.clone() }));
@@ -226,16 +238,28 @@ struct TestClient {
 /// prefix or for one name.
 fn rules() -> Vec<(&'static str, Vec<&'static str>)> {
     let others =
-        |permission| PERMISSIONS.into_iter().filter(|other| *other != permission).collect();
+        |permission| PERMISSIONS.into_iter().filter(|other| !includes(other, permission)).collect();
     let pairs = PERMISSIONS
         .into_iter()
         .flat_map(|permission| [("", vec![permission]), ("", others(permission))]);
     let all = || PERMISSIONS.to_vec();
     let scopes = ["t/", "t", "", "t/public", "t/owned"].map(|resources| (resources, all()));
-    pairs.chain(scopes).chain([("", Vec::new())]).collect()
+    let narrow = ["prune", "admin"].map(|permission| ("t/", vec![permission]));
+    pairs.chain(scopes).chain([("", Vec::new())]).chain(narrow).collect()
+}
+
+/// Whether a rule for all resources that lists the first permission also gives the second.
+fn includes(listed: &str, needed: &str) -> bool {
+    listed == needed
+        || matches!((listed, needed), ("admin", "backup" | "prune") | ("prune", "inspect"))
 }
 
 impl TestClient {
+    fn may(&self, permission: &str) -> bool {
+        let counts = |listed: &&&str| **listed != "admin" || self.resources.is_empty();
+        self.may.iter().filter(counts).any(|listed| includes(listed, permission))
+    }
+
     fn is_allowed(&self, needs: Requirement) -> bool {
         let is_below = |name: &str| {
             self.resources.is_empty() || self.resources == "t/" && name.starts_with("t/")
@@ -243,9 +267,11 @@ impl TestClient {
         match needs {
             Requirement::Permissions(permissions, name) => {
                 let is_covered = is_below(name) || name == self.resources;
-                is_covered && permissions.iter().all(|permission| self.may.contains(permission))
+                is_covered && permissions.iter().all(|permission| self.may(permission))
             }
-            Requirement::InspectPrefix(prefix) => is_below(prefix) && self.may.contains(&"inspect"),
+            Requirement::InspectPrefix(prefix) => is_below(prefix) && self.may("inspect"),
+            Requirement::PrunePrefix(prefix) => is_below(prefix) && self.may("prune"),
+            Requirement::Backup => self.may("backup") && self.resources.is_empty(),
             Requirement::HoldAny => self.may.contains(&"hold"),
             Requirement::Nothing => true,
             Requirement::Admin => self.may.contains(&"admin") && self.resources.is_empty(),
@@ -432,7 +458,7 @@ async fn every_request_requires_its_permission_and_no_response_leaks_a_secret() 
             if round == 0 {
                 for (permission, text) in [("force", "cn:ann"), ("inspect", "held by")] {
                     let has_it = contains(&client.received, text.as_bytes());
-                    assert!(!has_it || client.may.contains(&permission), "{who} got {text:?}");
+                    assert!(!has_it || client.may(permission), "{who} got {text:?}");
                 }
             }
         }

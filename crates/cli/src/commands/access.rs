@@ -44,7 +44,7 @@ struct CheckArgs {
     #[arg(long = "as", value_name = "PRINCIPAL")]
     principal: String,
     /// The permission to check
-    #[arg(value_parser = permission, value_name = "hold|inspect|read|write|force|admin")]
+    #[arg(value_parser = permission, value_name = "hold|inspect|read|write|force|backup|prune|admin")]
     permission: Permission,
     /// The resource, or a prefix that ends with "/" [default: all resources]
     #[arg(default_value = "", hide_default_value = true)]
@@ -53,7 +53,7 @@ struct CheckArgs {
 
 fn permission(text: &str) -> Result<Permission, String> {
     let found = Permission::ALL.into_iter().find(|permission| permission.as_str() == text);
-    found.ok_or_else(|| "use hold, inspect, read, write, force or admin".to_owned())
+    found.ok_or_else(|| "use hold, inspect, read, write, force, backup, prune or admin".to_owned())
 }
 
 #[derive(Debug, Serialize)]
@@ -75,8 +75,9 @@ pub(crate) fn run(output: Format, args: &AccessArgs) -> Result<Exit, Failure> {
     let rules = Rules::read(&bytes).map_err(|error| at(with_causes(&error)))?;
     let principal = Principal::new(principal)?;
     let scope = match resource.is_empty() || resource.ends_with('/') {
-        // The `admin` permission is server-wide, so the resource is ignored.
-        _ if *permission == Permission::Admin => Scope::Server,
+        // These permissions are server-wide, so the resource is ignored.
+        _ if matches!(permission, Permission::Admin | Permission::Backup) => Scope::Server,
+        _ if *permission == Permission::Prune => Scope::Prefix(resource),
         true => Scope::Prefix(resource),
         false => Scope::Resource(resource),
     };

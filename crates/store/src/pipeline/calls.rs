@@ -198,6 +198,10 @@ impl Call for pb::PruneRequest {
     type Operation = Prune;
     type Response = pb::PruneResponse;
 
+    fn authorize(&self, context: &Context, _: &Protection) -> Result<(), AccessRefusal> {
+        context.authorize(&Self::RPC, &self.prefix)
+    }
+
     fn cluster_id(&mut self) -> Option<&mut String> {
         Some(&mut self.cluster_id)
     }

@@ -75,7 +75,7 @@ pub(crate) type Answer<C> = <<C as Call>::Operation as Operation>::Answer;
 pub(crate) trait Operation {
     type Answer;
 
-    /// The audit record for this operation. `None` unless it needs the `admin` permission.
+    /// The audit record for this operation. `None` unless it is an operator's call.
     fn audit(&self, _: &Context) -> Option<AuditGuard> {
         None
     }
