@@ -32,7 +32,8 @@
 #
 #   docker compose rm --stop --force store
 #   docker volume rm --force deploy_store
-#   docker compose run --rm -T store data restore - < store.backup
+#   docker compose up --wait store
+#   docker compose exec -T lease-1 leasehold data restore - < store.backup
 #   docker compose up --wait
 
 x-container: &container

@@ -92,8 +92,8 @@ select set_config('leasehold.is_new', (to_regclass('leasehold.mark') is null)::t
 select set_config('leasehold.is_complete', bool_and(to_regclass('leasehold.' || name) is not null)::text, true)
   from unnest('{mark, value, floor, prefix_floor}'::text[]) as name;
 
--- The highest (token, sequence) that was seen for each resource. Only `leasehold data prune` may delete rows, through a store on
--- this database.
+-- The highest (token, sequence) that was seen for each resource. Only a store on this database may delete rows, and only
+-- below a floor.
 --
 -- If a forged token locks out every holder, acquire the lease and set the mark back to its token:
 --
@@ -142,9 +142,15 @@ create table if not exists leasehold.store (
   resets bigint not null default 0,
   first_revision bigint not null default 0
 );
+-- The newest `leasehold data restore`, and the sequence of its last step while it is unfinished.
+do $$ begin
+  if not exists (select from pg_attribute where attrelid = 'leasehold.store'::regclass and attname = 'restore_id') then
+    alter table leasehold.store add column restore_id bigint not null default 0, add column restore_sequence bigint not null default 0;
+  end if;
+end $$;
 insert into leasehold.store default values on conflict do nothing;
 -- A store that has lost a table must not serve from a new, empty one.
-update leasehold.store set cluster_id = null where not current_setting('leasehold.is_complete')::boolean;
+update leasehold.store set cluster_id = null, restore_id = 0 where not current_setting('leasehold.is_complete')::boolean;
 
 -- Where these tables are. A restored dump, a copied database and `pg_upgrade` change `tables`. A promoted standby and a
 -- point-in-time recovery change `timeline`, which is 0 on a standby.
@@ -188,13 +194,15 @@ end $$;
 -- The id of the last transaction that has raised a prefix floor. A sequence, so that an older snapshot can notice it.
 create sequence if not exists leasehold.last_prune minvalue 0 start 0;
 
--- After a `truncate`, the floor refuses all tokens that the lost rows had, and the store is unbound.
+-- After a `truncate`, the floor refuses all tokens that the lost rows had, and the store is unbound. A running
+-- `leasehold data restore` fails. It no longer counts as unfinished once its values are gone.
 create or replace function leasehold.before_truncate() returns trigger
 language plpgsql set search_path = pg_catalog, pg_temp as $$
 begin
   perform setval('leasehold.floor', greatest(last_value, (select max(token) + 1 from leasehold.mark),
                                              (select max(p.floor) from leasehold.prefix_floor as p))) from leasehold.floor;
-  update leasehold.store set cluster_id = null;
+  update leasehold.store set cluster_id = null, restore_id = 0,
+                             restore_sequence = case when tg_table_name = 'value' then 0 else restore_sequence end;
   delete from leasehold.binding;
   return null;
 end $$;

@@ -10,7 +10,7 @@ use std::thread;
 use std::time::Duration;
 
 use crate::harness::timing::{stable_cluster_with, status, wait_for_status};
-use crate::harness::{Cluster, Options, blocked_pipe, closed_pipe, full_disk, text};
+use crate::harness::{Cluster, Options, blocked_pipe, closed_pipe, full_disk, text, wait_for};
 use crate::operators::metrics::scrape;
 
 /// Runs a script that must exit with this code. Returns its stdout.
@@ -70,7 +70,7 @@ async fn only_a_complete_stream_counts_as_a_backup_and_is_restored() {
         );
         assert!(sh(&cluster, 1, &script).contains("stdout cannot be written"));
     }
-    for line in ["data backup -", "data restore - --config store.toml"] {
+    for line in ["data backup -", "data restore -"] {
         let script = format!("launch terminal leasehold {line} 2>&1");
         assert!(sh(&cluster, 0, &script).contains("is a terminal"));
     }
@@ -81,16 +81,19 @@ async fn only_a_complete_stream_counts_as_a_backup_and_is_restored() {
     assert!(sh(&cluster, 1, script).contains("data.backup cannot be written"));
     cluster.kill_store();
     cluster.store().wipe().unwrap();
+    cluster.start_store();
+    cluster.wait_for_store().await;
     let mut stalled = cluster.command(&["cluster", "restore", "-", "a:1", "--timeout=1ms"]);
     let mut stalled = stalled.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let _open = stalled.stdin.take();
     assert!(format!("{:?}", stalled.wait_with_output()).contains("no data arrived"));
-    for (code, input) in [(2, "true"), (1, "head -c 99999"), (0, "cat")] {
-        let script = format!("{input} data.backup | leasehold data restore - --config store.toml");
-        sh(&cluster, code, &script);
+    // A damaged file leaves the store as it was. A damaged stream leaves an unfinished restore.
+    sh(&cluster, 1, "head -c 99999 data.backup > cut; leasehold data restore cut");
+    for (code, input, finding) in [(2, "true", "UNBOUND"), (1, "cat cut", "RESTORE_UNFINISHED")] {
+        sh(&cluster, code, &format!("{input} | leasehold data restore -"));
+        assert!(sh(&cluster, 69, "leasehold status --output json").contains(finding));
     }
-    cluster.start_store();
-    cluster.wait_for_store().await;
+    sh(&cluster, 0, "cat data.backup | leasehold data restore -");
     sh(&cluster, 0, "leasehold data get r k | cmp - value");
 }
 
@@ -113,14 +116,15 @@ async fn store_verify_succeeds_only_for_a_stopped_and_undamaged_store() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_keep_option_prunes_backups_of_the_same_kind_only_after_a_successful_backup() {
     let cluster = start().await;
-    let name = |kind, year| format!("{kind}-{year}0101T000000Z.backup");
+    let first = sh(&cluster, 0, "mkdir all; leasehold data backup all >&2; ls all; rm all/*");
+    let name = |year| format!("store-{year}0101T000000Z{}", first.split_once('Z').unwrap().1);
     // Many files in a shuffled order, so that no file system lists them by age. Most are dated in
     // the future.
-    let mut old = Vec::from_iter((0..20).map(|at| name("store", 2001 + at * 7 % 20 * 50)));
-    let (files, foreign) = (old.join(" "), name("store", 2000));
+    let mut old = Vec::from_iter((0..20).map(|at| name(2001 + at * 7 % 20 * 50)));
+    let (files, foreign) = (old.join(" "), name(2000));
     old.sort();
     let script = format!(
-        "mkdir all; cd all; leasehold cluster backup . >&2; echo mine > {foreign}
+        "cd all; leasehold cluster backup . >&2; echo mine > {foreign}
          leasehold data backup - | tee {files} > store-1.backup; ls"
     );
     let before = sh(&cluster, 0, &script);
@@ -131,6 +135,61 @@ async fn the_keep_option_prunes_backups_of_the_same_kind_only_after_a_successful
     assert_eq!(after.lines().filter(|it| !before.contains(it)).count(), 1);
     // The default keeps 7. Three files are not part of the rotation.
     assert_eq!(sh(&cluster, 0, "leasehold data backup all >&2; ls all").lines().count(), 7 + 3);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_never_deletes_that_of_another_cluster_or_of_a_lost_store() {
+    let (mut ours, theirs) = tokio::join!(start(), start());
+    let all = ours.directory().join("all").display().to_string();
+    let rotate = format!(
+        "mkdir -p {all}; for kind in cluster data; do leasehold $kind backup {all} --keep 1; done"
+    );
+    let named = |kind| format!("leasehold {kind} backup {all}/{kind}");
+    sh(&ours, 0, &format!("{rotate}; {}; {}", named("cluster"), named("data")));
+    sh(&theirs, 0, &rotate);
+    sh(&theirs, 2, &named("cluster"));
+    sh(&theirs, 2, &named("data"));
+    let id = status(&ours, 0).await.cluster_id;
+    ours.kill_store();
+    ours.store().wipe().unwrap();
+    ours.start_store();
+    ours.wait_for_store().await;
+    sh(&ours, 0, &format!("leasehold data adopt {id}; {rotate}"));
+
+    let verify = "leasehold verify-backup --endpoints : --store : all/*";
+    let files = sh(&ours, 0, verify);
+    let count = |text: &str| files.lines().filter(|line| line.contains(text)).count();
+    let counts = [
+        &*format!(": cluster {id} at 2"),
+        &format!(": store of cluster {id} at 2"),
+        " 1048576 bytes",
+        "all/",
+    ];
+    assert_eq!(counts.map(count), [2, 3, 3, 7], "{files}");
+    // A bad file fails the command, and does not hide the others.
+    for bad in ["head -c 99999 all/data", "head -c 99 all/cluster", "true", "echo text"] {
+        assert_eq!(sh(&ours, 1, &format!("{bad} > all/bad; {verify}")), files);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_deletes_the_file_of_a_killed_backup_but_not_that_of_a_running_one() {
+    let cluster = start().await;
+    let all = cluster.directory().join("all");
+    fs::create_dir(&all).unwrap();
+    let link = slow_link(&cluster, 50_000);
+    let mut stalled = cluster.command(&["data", "backup", "all", "--timeout=1h", "--store", &link]);
+    let mut stalled = stalled.current_dir(cluster.directory()).spawn().unwrap();
+    let unfinished = wait_for("the unfinished file", || {
+        let file = fs::read_dir(&all).unwrap().next()?.unwrap();
+        (file.metadata().unwrap().len() > 0).then(|| file.path())
+    });
+    sh(&cluster, 0, "leasehold cluster backup all");
+    let was_kept = unfinished.exists();
+    stalled.kill().and_then(|()| stalled.wait()).unwrap();
+    assert!(was_kept && unfinished.exists());
+    sh(&cluster, 0, "leasehold cluster backup all");
+    assert!(!unfinished.exists());
 }
 
 #[tokio::test(flavor = "multi_thread")]

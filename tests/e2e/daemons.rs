@@ -10,7 +10,7 @@ use std::process::{Child, Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::harness::{Cluster, TIMEOUT, binary, free_ports, launch, wait_for};
+use crate::harness::{TIMEOUT, binary, free_ports, launch, wait_for};
 
 /// The user of the container image.
 const USER: u32 = 65_532;
@@ -149,25 +149,22 @@ fn a_daemon_notifies_systemd_only_after_a_successful_start() {
     }
 }
 
-#[tokio::test]
+#[test]
 #[ignore = "needs root on Linux: tests/run.py privileged"]
-async fn unprivileged_daemons_start_on_a_volume_that_root_owns_or_has_written_to() {
-    let cluster = Cluster::start(1).await;
-    let backup = cluster.directory().join("backup").display().to_string();
-    assert!(cluster.cli(&["data", "backup", &backup]).await.status.success());
+fn unprivileged_daemons_start_on_a_volume_that_root_owns_or_has_written_to() {
     let root = tempfile::tempdir().unwrap();
     fs::set_permissions(root.path(), fs::Permissions::from_mode(0o755)).unwrap();
     // The other user may be unable to reach the directory of the build.
     let program = root.path().join("leasehold");
     assert!(Command::new("cp").arg(binary()).arg(&program).status().unwrap().success());
-    // The daemon, the volume's owner and mode, and a setup command that runs as root.
+    // The daemon, the volume's owner and mode, and whether it first starts as root.
     let cases = [
         ("server", 0, 0o2775, ""),
         ("server", USER, 0o700, "start"),
         ("store", 0, 0o2775, ""),
         ("store", 0, 0o777, ""),
-        ("store", 0, 0o2775, "restore"),
-        ("store", USER, 0o700, "restore"),
+        ("store", 0, 0o2775, "start"),
+        ("store", USER, 0o700, "start"),
     ];
     for (number, (subcommand, owner, mode, first)) in cases.into_iter().enumerate() {
         let directory = root.path().join(number.to_string());
@@ -176,11 +173,6 @@ async fn unprivileged_daemons_start_on_a_volume_that_root_owns_or_has_written_to
         fs::write(directory.join("config"), config(subcommand)).unwrap();
         chown(&volume, Some(owner), Some(USER)).unwrap();
         fs::set_permissions(&volume, fs::Permissions::from_mode(mode)).unwrap();
-        if first == "restore" {
-            let mut restore = cluster.command(&["data", "restore", &backup, "--config", "config"]);
-            let output = restore.current_dir(&directory).output().unwrap();
-            assert!(output.status.success(), "{output:?}");
-        }
         let start_and_stop = |changes_user: bool| {
             let mut daemon = Process::start(&directory, |command| {
                 let id = if changes_user { USER } else { 0 };

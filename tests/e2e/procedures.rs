@@ -55,7 +55,11 @@ const SCRIPTS: &[&[Step]] = &[
         Run(RestoreStore, &[]),
         Do(&[EmptyStore]),
         Run(BackUpStore, &[]),
-        Run(RestoreStore, &[]),
+        Run(RestoreStore, &[EmptyStore]),
+        Run(RestoreStore, &[InterruptRestore]),
+        Run(Adopt, &[]),
+        INIT,
+        Run(RestoreStore, &[AcquireSlot]),
         Run(RevokeRefused, &[]),
         Do(&[AcquireExclusive, Write]),
     ],
@@ -128,7 +132,12 @@ const REQUIRED_STATES: &[&str] = &[
     "a revocation covers two readers",
     "a mistyped floor is lowered",
     "a mistyped prefix floor is lowered",
-    "a restore is refused for a bound store",
+    "a restore is refused for a store with marks",
+    "a restore is shut out",
+    "a restore replaces an unfinished one",
+    "a lease is granted during a restore",
+    "adopt refuses an unfinished restore",
+    "init refuses an unfinished restore",
     "a cluster is restored",
     "init binds with a grace period",
     "a repeated init binds the store",
@@ -160,6 +169,9 @@ async fn apply(system: &mut System<'_>, step: Step) {
         }
         Run(command, meanwhile) => commands::run(system, command, meanwhile).await,
         Repair => {
+            if system.model.store.is_restore_unfinished {
+                system.empty_store().await;
+            }
             if system.model.cluster.is_none() {
                 commands::run(system, Init { grace_period_ms: Some(0) }, &[]).await;
             }

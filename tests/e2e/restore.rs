@@ -118,25 +118,26 @@ async fn a_restore_keeps_settings_tokens_and_floors_even_if_tokens_are_ahead_of_
         run(&cluster, 0, &format!("data fence pool#1 --token {token}"));
     }
 
-    let named = format!(" --floor {} --cluster-id named", long + 1);
-    for (options, floor, cluster_id) in [("", last + 4, &*new), (&named, long + 1, "named")] {
+    // A restore needs an empty store, and a cluster that has issued all tokens of the backup.
+    run(&cluster, 1, "data restore store.backup");
+    run(&cluster, 0, &format!("data put forged key kept --token {}", u64::MAX));
+    run(&cluster, 0, "data backup forged.backup");
+    for (line, resource, token) in
+        [("store.backup", "long", long), ("forged.backup --mistyped", "forged", last + 3)]
+    {
         cluster.kill_store();
         cluster.store().wipe().unwrap();
-        run(&cluster, 0, &format!("data restore store.backup --config store.toml{options}"));
         cluster.start_store();
         cluster.wait_for_store().await;
-        assert_store(&cluster, floor, cluster_id).await;
-        assert_eq!(run(&cluster, 0, "data get long key")["value"], "kept");
+        run(&cluster, 2, "data restore forged.backup");
+        let restored = run(&cluster, 0, &format!("data restore {line}"));
+        assert_eq!(restored["backup_cluster_id"] == json!(lost), resource == "long");
+        assert_store(&cluster, last + 4, &new).await;
+        let entry = run(&cluster, 0, &format!("data get {resource} key"));
+        assert_eq!((&entry["value"], &entry["token"]), (&json!("kept"), &json!(token)));
     }
     cluster.kill_store();
     let config = fs::read_to_string(&cluster.store().config).unwrap();
-    fs::write(&cluster.store().config, config.clone() + "cluster_id = 'another'").unwrap();
+    fs::write(&cluster.store().config, config + "cluster_id = 'another'").unwrap();
     run(&cluster, 78, "store --config store.toml");
-    // With `--floor` alone, the cluster id comes from the config.
-    cluster.store().wipe().unwrap();
-    run(&cluster, 0, &format!("data restore store.backup --config store.toml --floor {last}"));
-    fs::write(&cluster.store().config, config).unwrap();
-    cluster.start_store();
-    cluster.wait_for_store().await;
-    assert_store(&cluster, last, "another").await;
 }

@@ -97,6 +97,7 @@ rpcs! {
     }
     "leasehold.store.v1.StoreAdminService": {
         STORE_BACKUP = "Backup" Server(Backup);
+        STORE_RESTORE = "Restore" Server(Admin);
         STORE_ADOPT = "Adopt" Server(Admin);
         STORE_RESET_MARK = "ResetMark" Server(Admin);
         STORE_LOWER_FLOOR = "LowerFloor" Server(Admin);

@@ -11,8 +11,8 @@ use leasehold_api::pb::admin::v1 as pb;
 use leasehold_api::pb::admin::v1::diagnostics_service_client::DiagnosticsServiceClient;
 use leasehold_api::pb::store::v1 as store;
 use leasehold_api::pb::store::v1::store_admin_service_client::StoreAdminServiceClient;
+use leasehold_client::StoreClient;
 use leasehold_client::internal::{call_cluster, call_store};
-use leasehold_client::{StoreClient, StoreStatus};
 use leasehold_net::{Channel, for_cluster};
 use tokio::sync::Notify;
 use tonic::body::Body;
@@ -90,8 +90,8 @@ impl Admin {
         }?)
     }
 
-    /// Passes all values of the store at `address` to `write`, in parts. Returns the store's state
-    /// at the time of the backup.
+    /// Passes all values of the store at `address` to `write`, in parts. The first part has only the
+    /// store's status at the time of the backup.
     ///
     /// The request timeout acts as an idle timeout. It does not limit how long receiving a part or
     /// calling `write` may take.
@@ -99,7 +99,7 @@ impl Admin {
         &self,
         address: &str,
         mut write: impl AsyncFnMut(&store::BackupResponse) -> Result<(), E>,
-    ) -> Result<StoreStatus, E> {
+    ) -> Result<(), E> {
         let (channel, arrived) = (self.channel(address).map_err(Error::from)?, Arc::default());
         let mut store = StoreAdminServiceClient::new(notify_on_frames(channel.clone(), &arrived))
             .max_decoding_message_size(MESSAGE_BYTES_MAX);
@@ -107,17 +107,19 @@ impl Admin {
         let transfer = async {
             let call =
                 self.with_idle_timeout(&arrived, store.backup(store::BackupRequest {})).await?;
-            let (mut parts, mut progress, mut keys) = (call.into_inner(), self.progress(), 0);
-            loop {
+            let (mut parts, mut progress) = (call.into_inner(), self.progress());
+            let (mut keys, mut total) = (0, u64::MAX);
+            while keys < total {
                 let part =
                     self.with_idle_timeout(&arrived, parts.message()).await?.ok_or_else(early)?;
                 write(&part).await?;
-                if let Some(end) = part.end {
-                    return Ok(end.into());
+                keys += part.entries.len() as u64;
+                match part.status {
+                    Some(status) => total = status.keys,
+                    None => progress.report(format!("{keys} of {total} keys")),
                 }
-                keys += part.entries.len();
-                progress.report(format!("{keys} keys"));
             }
+            Ok(())
         };
         tokio::select! {
             biased;

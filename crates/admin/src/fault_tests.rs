@@ -123,16 +123,21 @@ fn assert_fails(result: Result<impl std::fmt::Debug, Error>, code: u8, text: &st
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_store_backup_fails_if_its_stream_has_no_end_marker() {
-    let admin = admin(|_, _, _| None);
-    assert_fails(admin.back_up_store("node:1", async |_| Ok(())).await, 1, "early");
+async fn a_store_backup_fails_if_its_stream_ends_before_the_last_key() {
+    let only_status = admin(|_, _, _| {
+        let status = store::StatusResponse { keys: 1, ..Default::default() };
+        Some(ok(store::BackupResponse { entries: vec![], status: Some(status) }))
+    });
+    for admin in [admin(|_, _, _| None), only_status] {
+        assert_fails(admin.back_up_store("node:1", async |_| Ok(())).await, 1, "early");
+    }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_part_of_a_store_backup_may_exceed_the_default_message_size() {
     let admin = admin(|_, _, _| {
-        let end = store::StatusResponse { version: "x".repeat(5 << 20), ..Default::default() };
-        Some(ok(store::BackupResponse { entries: vec![], end: Some(end) }))
+        let status = store::StatusResponse { version: "x".repeat(5 << 20), ..Default::default() };
+        Some(ok(store::BackupResponse { entries: vec![], status: Some(status) }))
     });
     admin.back_up_store::<Error>("node:1", async |_| Ok(())).await.expect("a backup");
 }

@@ -19,6 +19,7 @@ mod node;
 mod node_infos;
 mod progress;
 mod readdress;
+mod restore;
 mod store;
 mod unreachable;
 
@@ -34,4 +35,5 @@ pub use inspector::health::{Health, ServerHealth};
 pub use inspector::history::{ClaimRecord, History, HistoryQuery, rounded, utc};
 pub use membership::ClusterMembers;
 pub use node::{Member, NodeReport, Role};
+pub use restore::RestoredStore;
 pub use store::{Adoption, LoweredFloor, MarkReset, OldestLease, PruneResult};

@@ -142,6 +142,9 @@ impl Admin {
         // Read the store first, so that the next token is above every token that the store has seen
         // or lost.
         let status = store.status().await?;
+        if status.is_restore_unfinished {
+            return Err(StoreRefusal::RestoreUnfinished.into());
+        }
         let next_token = admin.backup().await?.next_token;
         let (first_token, highest) =
             (admin.any_node_info().await?.first_token, status.last_known_token());
@@ -313,7 +316,11 @@ pub(crate) fn unsupported(status: &Status) -> Option<Error> {
 }
 
 /// Sends a request to any one of the stores.
-async fn call_any_store<R: Clone, T, Fut: Future<Output = Result<Response<T>, Status>>>(
+pub(crate) async fn call_any_store<
+    R: Clone,
+    T,
+    Fut: Future<Output = Result<Response<T>, Status>>,
+>(
     store: &StoreClient,
     request: R,
     send: impl Fn(StoreAdminServiceClient<Channel>, R) -> Fut,

@@ -32,6 +32,7 @@ pub use lease::{
     RENEW_ITEMS_MAX, acquire_from_wire, claim_page_token, claimable_name, renew_from_wire,
 };
 pub use problem::Problem;
+pub use store::BACKUP_ENTRIES_MAX;
 
 /// The generated code, one module for each proto package. `leasehold.peer.v1` is only for calls
 /// between nodes; the others are public.

@@ -13,18 +13,25 @@ use prost::encoding::{decode_key, decode_varint, skip_field};
 use crate::lease::{checked_page_size, checked_page_token, checked_prefix};
 use crate::pb::store::v1 as pb;
 
-/// Refuses a write with far too many mutations before it is decoded, because an empty mutation
-/// takes 2 bytes on the wire, but 80 in memory.
+/// The maximum number of entries in one part of a backup.
+pub const BACKUP_ENTRIES_MAX: usize = 10_000;
+
+/// Refuses a request with far too many mutations or entries before it is decoded, because an empty
+/// one takes 2 bytes on the wire, but 80 or more in memory.
 pub(crate) fn check_encoded<M: 'static>(message: &[u8]) -> Result<(), BadField> {
-    let path: &[u32] = match TypeId::of::<M>() {
+    let mutations = ("mutations", MUTATIONS_MAX, "at most 1,000");
+    let (path, (field, count_max, allowed)): (&[u32], _) = match TypeId::of::<M>() {
         _ if message.len() <= 4 * MUTATIONS_MAX => return Ok(()),
-        id if id == TypeId::of::<pb::WriteRequest>() => &[4],
-        id if id == TypeId::of::<pb::WriteStreamRequest>() => &[2, 4],
+        id if id == TypeId::of::<pb::WriteRequest>() => (&[4], mutations),
+        id if id == TypeId::of::<pb::WriteStreamRequest>() => (&[2, 4], mutations),
+        id if id == TypeId::of::<pb::RestoreRequest>() => {
+            (&[6, 1], ("entries", BACKUP_ENTRIES_MAX, "at most 10,000"))
+        }
         _ => return Ok(()),
     };
     match count_fields(message, path) {
-        count if count <= 2 * MUTATIONS_MAX => Ok(()),
-        count => Err(BadField::new("mutations", format!("{count} mutations"), "at most 1,000")),
+        count if count <= 2 * count_max => Ok(()),
+        count => Err(BadField::new(field, format!("{count} {field}"), allowed)),
     }
 }
 

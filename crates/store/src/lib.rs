@@ -6,8 +6,7 @@
 //!
 //! The modules, from the outside in:
 //!
-//! * [`serve()`] runs the daemon with a [`Config`]. [`verify`] and [`restore`] work on the files of
-//!   a stopped store.
+//! * [`serve()`] runs the daemon with a [`Config`]. [`verify`] checks the files of a stopped store.
 //! * `grpc` is the transport. It only moves messages.
 //! * `pipeline` is the path of every request: authorize, check, admit, run, encode.
 //! * [`Store`] is an open engine, without a network.
@@ -20,7 +19,6 @@
 //! Out of scope: replication (a store is one disk, and its durable high-water marks make a restart
 //! harmless), expiry of data, and any clock.
 
-mod backup_file;
 mod config;
 mod engine;
 mod execution;
@@ -29,7 +27,6 @@ mod fault;
 #[doc(hidden)]
 pub mod fuzz;
 mod grpc;
-mod offline;
 mod pipeline;
 mod rules;
 mod serve;
@@ -37,15 +34,12 @@ mod store;
 #[cfg(test)]
 mod tests;
 
-pub use backup_file::{HEAD as BACKUP_HEAD, encode_backup_part};
 pub use config::{Config, EngineConfig};
 pub use engine::redb::open_error::OpenError;
-pub use engine::redb::restore::{RestoreError, RestoreOptions};
 pub use engine::{Counters, PostgresConfig};
 pub use execution::Execution;
 pub use fault::StorageFault;
 pub use grpc::store_service;
-pub use offline::{restore, verify};
 pub use rules::{Entry, Page, WriteResult};
 pub use serve::{DRAIN_TIMEOUT, ServeError, Server, serve};
-pub use store::Store;
+pub use store::{Store, verify};

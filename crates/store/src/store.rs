@@ -9,16 +9,17 @@ use leasehold_types::{
     BadField, CheckedStoreList, CheckedWrite, ClusterId, Fault, FencingToken, Source,
 };
 
-use crate::config::Config;
+use crate::config::{Config, EngineConfig};
 use crate::engine::health::Health;
 use crate::engine::redb::Redb;
 use crate::engine::redb::commit_marker::LastCommit;
 use crate::engine::redb::open::{open_backend, open_directory};
 use crate::engine::redb::open_error::OpenError;
 use crate::engine::redb::storage::Storage;
+use crate::engine::redb::verify::verify_directory;
 use crate::engine::{AnyError, Counters, Engine, Lookup, PostgresConfig, postgres};
 use crate::execution::Execution;
-use crate::rules::{Page, Query, Request, WriteResult};
+use crate::rules::{Page, Query, Request, Restore, WriteResult};
 
 /// A handle to an open store. Cheap to clone. The store closes when the last handle is dropped, but
 /// only [`Self::stop`] reports errors.
@@ -31,6 +32,20 @@ pub struct Store {
     configured: Option<ClusterId>,
     /// The `floor` setting.
     configured_floor: Floor,
+}
+
+/// Reads and checks the whole database of a stopped store: the checksum of every page, every row,
+/// and the invariants between rows. Does not modify data. After a crash it also completes the
+/// repair that the next start would do.
+///
+/// # Errors
+/// [`OpenError::InUse`] if the store is running, [`OpenError::Missing`] if there is none, and other
+/// errors for damage.
+pub fn verify(config: &Config) -> Result<Counters, OpenError> {
+    match config.engine {
+        EngineConfig::Embedded => verify_directory(&config.data_dir),
+        EngineConfig::Postgres(_) => Err(OpenError::NotEmbedded),
+    }
 }
 
 impl Store {
@@ -97,9 +112,13 @@ impl Store {
         source: Source,
         request: Request,
     ) -> Result<WriteResult, Problem> {
-        if let (Request::Adopt { cluster_id, .. }, Some(configured)) = (&request, &self.configured)
+        if let (
+            Request::Adopt { cluster_id, .. } | Request::Restore(Restore { cluster_id, .. }),
+            Some(configured),
+        ) = (&request, &self.configured)
             && cluster_id != configured
-            && self.engine.probe(source, false).await?.is_none()
+            && (matches!(request, Request::Restore(_))
+                || self.engine.probe(source, false).await?.is_none())
         {
             let allowed = format!("{configured}, unless you change it in the config of the store");
             return Err(BadField::new("cluster_id", cluster_id.to_string(), allowed).into());

@@ -12,6 +12,11 @@ use crate::table::{NEVER, SOON, table};
 pub const UNBOUND_REMEDY: &str = "mount its volume and restart it, or restore a backup (`leasehold \
     data restore`). If it has no data to recover, or its PostgreSQL was restored or upgraded, run";
 
+/// The advice for a store with an unfinished restore.
+pub const UNFINISHED_RESTORE_REMEDY: &str = "wait for `leasehold data restore`, or run it again. \
+    To continue without a backup, empty the store's data directory, or run `truncate \
+    leasehold.value` in its PostgreSQL";
+
 table! {
     /// Refusals of the fenced store. No data was changed. The high-water mark, the highest (token,
     /// sequence) seen for the resource, was raised only where a variant says so.
@@ -143,6 +148,36 @@ table! {
             /// The highest floor of the store and of its prefixes.
             floor: u64,
         } => "FLOOR_CHANGED", Aborted, OTHER, NOT_APPLIED, NEVER;
+        /// A restore needs a store without values and marks. An unbound store can have both.
+        ///
+        /// Check the store's address. To replace its data, give it an empty data directory or
+        /// database first.
+        #[error("the store has values or high-water marks, but a restore needs an empty store; \
+                 check its address. To replace its data, start it on an empty data directory or \
+                 database first")]
+        NotEmpty
+            => "NOT_EMPTY", FailedPrecondition, OTHER, NOT_APPLIED, NEVER;
+        /// A restore is running or was interrupted, so the store has only a part of a backup.
+        ///
+        /// Wait for `leasehold data restore`, or run it again.
+        #[error("the store has only a part of a backup, because a restore is running or was \
+                 interrupted; {UNFINISHED_RESTORE_REMEDY}")]
+        RestoreUnfinished
+            => "RESTORE_UNFINISHED", FailedPrecondition, OTHER, NOT_APPLIED, NEVER;
+        /// Another restore has begun, or the store has lost steps of this one.
+        ///
+        /// Let the other restore finish. If none is running, run `leasehold data restore` again.
+        #[error("another restore has replaced this one, or the store has lost a part of it; if no \
+                 other restore is running, run this one again")]
+        RestoreReplaced
+            => "RESTORE_REPLACED", Aborted, OTHER, NOT_APPLIED, NEVER;
+        /// The store has cancelled a backup, because writes needed the disk space of its snapshot.
+        ///
+        /// Back up to a faster destination or at a quieter time, or enlarge the store's disk.
+        #[error("the store has cancelled the backup, because its disk was filling up; back up to a \
+                 faster destination or at a quieter time, or enlarge the store's disk")]
+        BackupCancelled
+            => "BACKUP_CANCELLED", Aborted, OTHER, NOT_APPLIED, NEVER;
         /// The store tracks too many resource names, in total or for this client.
         ///
         /// Run `leasehold data prune`, or raise the named limit.

@@ -39,6 +39,16 @@ pub(super) enum Command {
 pub(super) async fn run(system: &mut System<'_>, command: Command, meanwhile: &[Event]) {
     let model = &system.model;
     match (command, model.cluster.clone()) {
+        (Command::Init { .. }, _) if model.store.is_restore_unfinished => {
+            let line = format!("cluster init --single {}", system.processes.nodes[0].address);
+            assert_refused(&system.cli(&line, &[]).await, 1, "RESTORE_UNFINISHED");
+            system.states.reach("init refuses an unfinished restore");
+        }
+        (Command::Adopt, Some(cluster)) if model.store.is_restore_unfinished => {
+            let output = system.cli(&format!("data adopt {}", cluster.id), &[]).await;
+            assert_refused(&output, 1, "RESTORE_UNFINISHED");
+            system.states.reach("adopt refuses an unfinished restore");
+        }
         (Command::Init { grace_period_ms }, _) => init(system, grace_period_ms, meanwhile).await,
         (Command::Adopt, Some(cluster)) => adopt(system, cluster, meanwhile).await,
         (Command::Prune(prefix), Some(_)) if !model.store.is_unbound() => {
@@ -46,7 +56,7 @@ pub(super) async fn run(system: &mut System<'_>, command: Command, meanwhile: &[
         }
         (Command::BackUpStore, Some(_)) => back_up_store(system).await,
         (Command::RestoreStore, Some(cluster)) if model.store_backup.is_some() => {
-            restore_store(system, cluster).await;
+            restore_store(system, cluster, meanwhile).await;
         }
         (Command::BackUpCluster, Some(cluster)) => back_up_cluster(system, cluster).await,
         (Command::RestoreCluster { holders_stopped }, _) if model.cluster_backup.is_some() => {
@@ -252,33 +262,59 @@ async fn revoke_refused(system: &mut System<'_>) {
     }
 }
 
+/// Runs `leasehold KIND backup FILE`. If the file is from another cluster, the command must fail
+/// until the file is moved away.
+async fn back_up(
+    system: &mut System<'_>,
+    kind: &str,
+    file: &str,
+    is_of_other_cluster: bool,
+) -> Output {
+    let line = format!("{kind} backup {file}");
+    if is_of_other_cluster {
+        assert_refused(&system.cli(&line, &[]).await, 2, "is a backup from cluster");
+        std::fs::remove_file(system.directory.path().join(file)).unwrap();
+    }
+    system.cli(&line, &[]).await
+}
+
 async fn back_up_store(system: &mut System<'_>) {
-    let output = system.cli("data backup store.backup", &[]).await;
-    let model = &mut system.model;
-    if model.store.is_unbound() {
+    let (store, old) = (system.model.store.clone(), system.model.store_backup.as_ref());
+    let is_other = !store.is_unbound() && old.is_some_and(|it| it.cluster_id != store.cluster_id);
+    let output = back_up(system, "data", "store.backup", is_other).await;
+    if store.is_unbound() {
         system.states.reach("a backup of an unbound store is refused");
         return assert_refused(&output, 69, "UNBOUND");
     }
-    assert_eq!(success(&output)["keys"], model.store.values.len());
-    model.store_backup = Some(model.store.clone());
+    assert_eq!(success(&output)["keys"], store.values.len());
+    system.model.store_backup = Some(store);
 }
 
-async fn restore_store(system: &mut System<'_>, cluster: Cluster) {
-    assert!(system.processes.stores[0].kill().unwrap());
-    let output = system.cli("data restore store.backup --config store.toml", &[]).await;
-    system.start_daemons().await;
-    let (states, model) = (system.states, &mut system.model);
-    model.refused.clear();
-    if !model.store.is_unbound() {
-        states.reach("a restore is refused for a bound store");
-        return assert_refused(&output, 1, "already contains a store");
+async fn restore_store(system: &mut System<'_>, cluster: Cluster, meanwhile: &[Event]) {
+    let (states, before) = (system.states, system.model.store.clone());
+    let backup = system.model.store_backup.clone().unwrap();
+    // Without values, the command pauses only after it has read the floor.
+    let meanwhile = if backup.values.is_empty() || !before.is_unbound() { &[] } else { meanwhile };
+    let output = system.cli("data restore store.backup", meanwhile).await;
+    let model = &mut system.model;
+    if !before.marks.is_empty() {
+        states.reach("a restore is refused for a store with marks");
+        return assert_refused(&output, 1, "NOT_EMPTY");
+    } else if !before.is_unbound() && before.cluster_id != cluster.id {
+        return assert_refused(&output, 1, "WRONG_CLUSTER");
+    } else if meanwhile.iter().any(|it| matches!(it, Event::EmptyStore | Event::InterruptRestore)) {
+        states.reach("a restore is shut out");
+        return assert!(!output.status.success(), "{output:?}");
     }
-    let backup = model.store_backup.clone().unwrap();
     assert_eq!(success(&output)["keys"], backup.values.len());
     assert!(says(&output, ANNOUNCEMENT), "{output:?}");
+    assert_eq!(says(&output, "the backup is from cluster"), backup.cluster_id != cluster.id);
     states.reach_if(!backup.values.is_empty(), "a restore brings back values");
-    let marks = backup.values.clone();
-    model.store = Store { cluster_id: cluster.id, marks, was_pruned: false, ..backup };
+    states.reach_if(!meanwhile.is_empty(), "a lease is granted during a restore");
+    states.reach_if(before.is_restore_unfinished, "a restore replaces an unfinished one");
+    let (marks, was_pruned) = (backup.values.clone(), before.was_pruned);
+    let has_accepted = !marks.is_empty();
+    model.store = Store { cluster_id: cluster.id, marks, has_accepted, was_pruned, ..backup };
     states.reach_if(!model.holders().is_empty(), "a restore locks out a holder");
     model.announced = model.last_token();
     model.fence_off(|_| true);
@@ -286,7 +322,8 @@ async fn restore_store(system: &mut System<'_>, cluster: Cluster) {
 }
 
 async fn back_up_cluster(system: &mut System<'_>, cluster: Cluster) {
-    let summary = success(&system.cli("cluster backup cluster.backup", &[]).await);
+    let is_other = system.model.cluster_backup.as_ref().is_some_and(|it| it.id != cluster.id);
+    let summary = success(&back_up(system, "cluster", "cluster.backup", is_other).await);
     assert!(summary["next_token"].as_u64() > Some(system.model.last_token()), "{summary}");
     system.model.cluster_backup = Some(cluster);
 }

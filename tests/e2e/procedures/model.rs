@@ -43,6 +43,7 @@ pub(super) struct Store {
     pub(super) values: BTreeMap<String, u64>,
     pub(super) has_accepted: bool,
     pub(super) was_pruned: bool,
+    pub(super) is_restore_unfinished: bool,
 }
 
 impl Store {

@@ -6,7 +6,7 @@ use std::io;
 use std::net::SocketAddr;
 
 use leasehold_api::pb::lease::v1::ListRequest;
-use leasehold_api::pb::store::v1::{AdoptRequest, LowerFloorRequest, PruneRequest};
+use leasehold_api::pb::store::v1::{AdoptRequest, LowerFloorRequest, PruneRequest, RestoreRequest};
 use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -36,7 +36,9 @@ pub(super) fn store_filter(message: Vec<u8>) -> (Vec<u8>, bool) {
     let is_change = AdoptRequest::decode(&message[..]).is_ok_and(|it| !it.cluster_id.is_empty())
         || LowerFloorRequest::decode(&message[..]).is_ok_and(|it| !it.cluster_id.is_empty())
         || PruneRequest::decode(&message[..]).is_ok_and(|it| !it.cluster_id.is_empty());
-    (message, is_change)
+    // A restore pauses only before its part, which is during its upload.
+    let restore = RestoreRequest::decode(&message[..]).ok().filter(|it| it.step.is_some());
+    (message, restore.map_or(is_change, |it| it.sequence == 2))
 }
 
 /// Starts a proxy for `server`, which runs until `tasks` is dropped. Returns its address.

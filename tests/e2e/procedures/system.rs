@@ -5,8 +5,10 @@ use std::process::{Command, Output};
 
 use leasehold_api::duration_from_std;
 use leasehold_api::pb::lease::v1::{AcquireRequest, CancelRequest, Lease, LeaseKind};
-use leasehold_api::pb::store::v1::StatusRequest;
+use leasehold_api::pb::store::v1::restore_request::Step;
+use leasehold_api::pb::store::v1::store_admin_service_client::StoreAdminServiceClient;
 use leasehold_api::pb::store::v1::store_service_client::StoreServiceClient;
+use leasehold_api::pb::store::v1::{RestoreBegin, RestoreRequest, StatusRequest};
 use leasehold_sequences::States;
 use leasehold_testkit::{Cluster, Setup};
 use tokio::task::JoinSet;
@@ -35,6 +37,8 @@ pub(super) enum Event {
     /// The holder whose lease has ended last writes.
     WriteLate,
     EmptyStore,
+    /// A restore into an empty store is killed after its first step.
+    InterruptRestore,
     EmptyNode,
     RestartNode,
 }
@@ -47,7 +51,7 @@ pub(super) struct System<'a> {
     pub(super) paused: Vec<Vec<u8>>,
     node: LeaseClient,
     store: StoreServiceClient<Channel>,
-    directory: tempfile::TempDir,
+    pub(super) directory: tempfile::TempDir,
 }
 
 impl<'a> System<'a> {
@@ -114,13 +118,23 @@ impl<'a> System<'a> {
                     self.states.reach_if(!is_accepted, "a late write is refused");
                 }
             }
-            Event::EmptyStore => {
-                assert!(store.kill().unwrap());
-                store.wipe().unwrap();
-                self.model.store = Store::default();
-                self.model.refused.clear();
-                self.start_daemons().await;
+            Event::EmptyStore => self.empty_store().await,
+            Event::InterruptRestore if self.model.store.is_unbound() => {
+                let status = async || self.store.status(StatusRequest::default()).await;
+                let previous_restore_id =
+                    retry_until_definite(status).await.unwrap().get_ref().restore_id;
+                let request = RestoreRequest {
+                    restore_id: fastrand::u64(1..),
+                    sequence: 1,
+                    cluster_id: self.model.cluster.clone().unwrap().id,
+                    database_id: 0,
+                    step: Some(Step::Begin(RestoreBegin { previous_restore_id })),
+                };
+                let mut admin = StoreAdminServiceClient::new(wire::channel(store.address));
+                assert_eq!(admin.restore(request).await.unwrap().get_ref().discarded, 0);
+                self.model.store.is_restore_unfinished = true;
             }
+            Event::InterruptRestore => {}
             Event::EmptyNode => {
                 assert!(node.kill().unwrap());
                 node.wipe().unwrap();
@@ -134,6 +148,14 @@ impl<'a> System<'a> {
                 self.processes.wait_for_leader(TIMEOUT).await.unwrap();
             }
         }
+    }
+
+    pub(super) async fn empty_store(&mut self) {
+        assert!(self.processes.stores[0].kill().unwrap());
+        self.processes.stores[0].wipe().unwrap();
+        self.model.store = Store::default();
+        self.model.refused.clear();
+        self.start_daemons().await;
     }
 
     /// Acquires a lease. If the resource is full, its oldest holder releases first.
@@ -205,6 +227,7 @@ impl<'a> System<'a> {
         let status = retry_until_definite(status).await.unwrap().into_inner();
         let Store { cluster_id, marks, values, has_accepted, .. } = self.model.store.clone();
         assert_eq!(status.cluster_id, cluster_id, "the store's cluster");
+        assert_eq!(status.is_restore_unfinished, self.model.store.is_restore_unfinished);
         assert_eq!(status.resources, marks.len() as u64, "the marks should be {marks:?}");
         assert_eq!(status.keys, values.len() as u64, "the values should be {values:?}");
         for (name, token) in self.model.stale.clone() {

@@ -209,7 +209,7 @@ fn table(leases: &Leases) -> Vec<Case> {
     for service in [operators, store_operators] {
         row(service, "Backup", Vec::new(), Requirement::Backup);
     }
-    for method in ["Adopt", "ResetMark", "LowerFloor"] {
+    for method in ["Restore", "Adopt", "ResetMark", "LowerFloor"] {
         row(store_operators, method, Vec::new(), Admin);
     }
     for prefix in ["", "t", "t/", "t/owned"] {

@@ -284,6 +284,12 @@ pub struct StatusResponse {
     /// The highest floor that Prune has set for a prefix. 0 if there is none.
     #[prost(uint64, tag = "13")]
     pub highest_prefix_floor: u64,
+    /// The id of the last restore that has begun. 0 if there was none.
+    #[prost(fixed64, tag = "14")]
+    pub restore_id: u64,
+    /// Whether that restore is running or was interrupted. The store is unbound meanwhile.
+    #[prost(bool, tag = "15")]
+    pub is_restore_unfinished: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PruneRequest {
@@ -358,12 +364,13 @@ pub struct BackupRequest {}
 /// floor instead.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BackupResponse {
-    /// The next values, in byte order of resources and keys.
+    /// The next values, in byte order of resources and keys. At most 10,000.
     #[prost(message, repeated, tag = "1")]
     pub entries: ::prost::alloc::vec::Vec<BackupEntry>,
-    /// The state of the store at the time of the snapshot. Only in the last part, which has no entries.
+    /// The state of the store at the time of the snapshot. Only in the first part, which has no entries. The backup is complete
+    /// after `status.keys` entries.
     #[prost(message, optional, tag = "2")]
-    pub end: ::core::option::Option<StatusResponse>,
+    pub status: ::core::option::Option<StatusResponse>,
 }
 /// A key and its value, with their resource.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -375,6 +382,69 @@ pub struct BackupEntry {
     /// The client whose share of `resources_max` this resource counts against.
     #[prost(fixed64, tag = "3")]
     pub creator: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RestoreRequest {
+    /// A random number that identifies this restore. Not 0.
+    #[prost(fixed64, tag = "1")]
+    pub restore_id: u64,
+    /// 1 for `begin`, and one more for each later step. A retry repeats its number.
+    #[prost(uint64, tag = "2")]
+    pub sequence: u64,
+    /// The cluster that the store will be bound to.
+    #[prost(string, tag = "3")]
+    pub cluster_id: ::prost::alloc::string::String,
+    /// `StatusResponse.database_id`, as in AdoptRequest.
+    #[prost(fixed64, tag = "4")]
+    pub database_id: u64,
+    #[prost(oneof = "restore_request::Step", tags = "5, 6, 7")]
+    pub step: ::core::option::Option<restore_request::Step>,
+}
+/// Nested message and enum types in `RestoreRequest`.
+pub mod restore_request {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Step {
+        /// Unbinds an empty store, or replaces an unfinished restore and deletes some of its rows. Repeat this step until
+        /// `discarded` is 0.
+        #[prost(message, tag = "5")]
+        Begin(super::RestoreBegin),
+        /// Stores values.
+        #[prost(message, tag = "6")]
+        Part(super::RestorePart),
+        /// Sets the floor, and binds the store.
+        #[prost(message, tag = "7")]
+        Finish(super::RestoreFinish),
+    }
+}
+/// The first step of a restore.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreBegin {
+    /// `StatusResponse.restore_id`. So a delayed call cannot replace a newer restore.
+    #[prost(fixed64, tag = "1")]
+    pub previous_restore_id: u64,
+}
+/// The values of one step of a restore.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RestorePart {
+    /// The entries of one BackupResponse. Their tokens must be below `RestoreFinish.floor`.
+    #[prost(message, repeated, tag = "1")]
+    pub entries: ::prost::alloc::vec::Vec<BackupEntry>,
+}
+/// The last step of a restore.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreFinish {
+    /// The store refuses all smaller tokens. Send the cluster's next token, and read it after the last part.
+    #[prost(uint64, tag = "1")]
+    pub floor: u64,
+    /// `StatusResponse.revision` of the backup. The store skips far beyond it, so that it never reuses a version.
+    #[prost(uint64, tag = "2")]
+    pub revision: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreResponse {
+    /// After `begin`: how many rows of an unfinished restore this call has deleted.
+    #[prost(uint64, tag = "1")]
+    pub discarded: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AdoptRequest {
@@ -1043,7 +1113,7 @@ pub mod store_admin_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Backs up, binds, repairs and prunes a store. `leasehold data` uses these calls.
+    /// Backs up, restores, binds, repairs and prunes a store. `leasehold data` uses these calls.
     #[derive(Debug, Clone)]
     pub struct StoreAdminServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -1124,7 +1194,10 @@ pub mod store_admin_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Streams a consistent snapshot of all values.
+        /// Streams a consistent snapshot of all values. The database grows while it keeps the snapshot. So the store cancels a backup
+        /// when half of the disk space that was free at its start is gone, or when a write needs the space.
+        ///
+        /// Errors: BACKUP_CANCELLED.
         pub async fn backup(
             &mut self,
             request: impl tonic::IntoRequest<super::BackupRequest>,
@@ -1151,8 +1224,40 @@ pub mod store_admin_service_client {
                 );
             self.inner.server_streaming(req, path, codec).await
         }
+        /// Runs one step of a restore: `begin`, then `part` for each part of the backup, then `finish`. Each step is durable before
+        /// its response, and safe to retry. The store is unbound from `begin` until `finish`, also after a restart.
+        ///
+        /// Errors: NOT_EMPTY, RESTORE_REPLACED, and WRONG_CLUSTER if the store is bound to another cluster.
+        pub async fn restore(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RestoreRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RestoreResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::PlainCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/leasehold.store.v1.StoreAdminService/Restore",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("leasehold.store.v1.StoreAdminService", "Restore"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
         /// Binds the store to a lease cluster. Use it for an unbound store, or if the store's cluster is permanently lost. From then on,
         /// the store accepts only this cluster's id and tokens. The data stays. The call is idempotent.
+        ///
+        /// Errors: RESTORE_UNFINISHED.
         pub async fn adopt(
             &mut self,
             request: impl tonic::IntoRequest<super::AdoptRequest>,
@@ -1283,13 +1388,26 @@ pub mod store_admin_service_server {
             >
             + std::marker::Send
             + 'static;
-        /// Streams a consistent snapshot of all values.
+        /// Streams a consistent snapshot of all values. The database grows while it keeps the snapshot. So the store cancels a backup
+        /// when half of the disk space that was free at its start is gone, or when a write needs the space.
+        ///
+        /// Errors: BACKUP_CANCELLED.
         async fn backup(
             &self,
             request: tonic::Request<super::BackupRequest>,
         ) -> std::result::Result<tonic::Response<Self::BackupStream>, tonic::Status>;
+        /// Runs one step of a restore: `begin`, then `part` for each part of the backup, then `finish`. Each step is durable before
+        /// its response, and safe to retry. The store is unbound from `begin` until `finish`, also after a restart.
+        ///
+        /// Errors: NOT_EMPTY, RESTORE_REPLACED, and WRONG_CLUSTER if the store is bound to another cluster.
+        async fn restore(
+            &self,
+            request: tonic::Request<super::RestoreRequest>,
+        ) -> std::result::Result<tonic::Response<super::RestoreResponse>, tonic::Status>;
         /// Binds the store to a lease cluster. Use it for an unbound store, or if the store's cluster is permanently lost. From then on,
         /// the store accepts only this cluster's id and tokens. The data stays. The call is idempotent.
+        ///
+        /// Errors: RESTORE_UNFINISHED.
         async fn adopt(
             &self,
             request: tonic::Request<super::AdoptRequest>,
@@ -1323,7 +1441,7 @@ pub mod store_admin_service_server {
             request: tonic::Request<super::PruneRequest>,
         ) -> std::result::Result<tonic::Response<super::PruneResponse>, tonic::Status>;
     }
-    /// Backs up, binds, repairs and prunes a store. `leasehold data` uses these calls.
+    /// Backs up, restores, binds, repairs and prunes a store. `leasehold data` uses these calls.
     #[derive(Debug)]
     pub struct StoreAdminServiceServer<T> {
         inner: Arc<T>,
@@ -1442,6 +1560,51 @@ pub mod store_admin_service_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/leasehold.store.v1.StoreAdminService/Restore" => {
+                    #[allow(non_camel_case_types)]
+                    struct RestoreSvc<T: StoreAdminService>(pub Arc<T>);
+                    impl<
+                        T: StoreAdminService,
+                    > tonic::server::UnaryService<super::RestoreRequest>
+                    for RestoreSvc<T> {
+                        type Response = super::RestoreResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RestoreRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as StoreAdminService>::restore(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RestoreSvc(inner);
+                        let codec = crate::PlainCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

@@ -10,9 +10,10 @@ use leasehold_server::offline_backup;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{BackupKind, Input};
+use super::input::Input;
+use super::kind::{Backup, START_BYTES};
 use crate::exit::Failure;
-use crate::output::format_duration;
+use crate::output::{Show, format_duration};
 
 /// The version of the file format.
 const FORMAT: u64 = 1;
@@ -21,6 +22,8 @@ const FORMAT: u64 = 1;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ClusterBackup {
     pub(crate) cluster_id: String,
+    /// When the file was written. Empty for a data directory.
+    pub(crate) time: String,
     /// The cluster's next token. It is larger than every token issued before the backup.
     pub(crate) next_token: u64,
     pub(crate) settings: BTreeMap<String, String>,
@@ -46,20 +49,72 @@ impl From<BackupResponse> for ClusterBackup {
             ttl_ms: lease.ttl_ms,
         });
         let settings = settings.into_iter().collect();
-        Self { cluster_id, next_token, settings, claims, longest: longest.collect() }
+        Self {
+            cluster_id,
+            time: String::new(),
+            next_token,
+            settings,
+            claims,
+            longest: longest.collect(),
+        }
+    }
+}
+
+impl Show for ClusterBackup {
+    fn text(&self) -> String {
+        let Self { cluster_id, time, next_token, claims, .. } = self;
+        format!("cluster {cluster_id} at {time}: {claims} claims, next token {next_token}")
+    }
+}
+
+impl Backup for ClusterBackup {
+    const KIND: &'static str = "cluster";
+    const IS_BINARY: bool = false;
+
+    fn is_backup(start: &[u8]) -> bool {
+        let document = serde_json::from_slice::<Value>(start);
+        document.is_ok_and(|document| document.get("leasehold_cluster_backup").is_some())
+    }
+
+    fn cluster_of(start: &[u8]) -> Option<String> {
+        Some(Self::verify(start).ok()?.cluster_id)
+    }
+
+    fn verify(file: impl Read) -> Result<Self, String> {
+        let mut text = Vec::new();
+        file.take(START_BYTES).read_to_end(&mut text).map_err(|error| error.to_string())?;
+        let document: Value = serde_json::from_slice(&text)
+            .map_err(|error| format!("this is not a cluster backup, or it is damaged: {error}"))?;
+        let Some(format) = document.get("leasehold_cluster_backup").and_then(Value::as_u64) else {
+            return Err("this file was not written by `leasehold cluster backup`".into());
+        };
+        if format != FORMAT {
+            return Err(format!(
+                "the backup has format {format}, but this version reads only {FORMAT}; use a newer \
+                 version"
+            ));
+        }
+        let (backup, noted) = (&document["backup"], &document["checksum"]);
+        let computed = checksum(backup);
+        if noted.as_str() != Some(computed.as_str()) {
+            return Err(format!(
+                "the backup is damaged: the stored checksum is {noted}, but the computed checksum \
+                 is \"{computed}\"; use another backup"
+            ));
+        }
+        Self::deserialize(backup).map_err(|error| error.to_string())
+    }
+
+    fn cluster_id(&self) -> &str {
+        &self.cluster_id
+    }
+
+    fn source(&self) -> String {
+        self.cluster_id.clone()
     }
 }
 
 impl ClusterBackup {
-    pub(crate) const KIND: BackupKind = BackupKind {
-        name: "cluster",
-        is_binary: false,
-        is_backup: |start| {
-            let document = serde_json::from_slice::<Value>(start);
-            document.is_ok_and(|document| document.get("leasehold_cluster_backup").is_some())
-        },
-    };
-
     /// Serializes the backup. The checksum covers the compact JSON of `backup`, with sorted keys.
     pub(crate) fn encode(&self) -> Result<String, Failure> {
         let backup = serde_json::to_value(self).map_err(Failure::from_error)?;
@@ -80,33 +135,8 @@ impl ClusterBackup {
                 || Failure::usage(format!("{} does not belong to a cluster yet", path.display()));
             return read.map(Self::from).ok_or_else(nothing);
         }
-        let bad =
-            |why: &str| Failure::usage(format!("cannot restore from {}: {why}", path.display()));
-        let mut text = Vec::new();
-        Input::open(path, timeout)?
-            .read_to_end(&mut text)
-            .map_err(|error| bad(&error.to_string()))?;
-        let document: Value = serde_json::from_slice(&text).map_err(|error| {
-            bad(&format!("this is not a cluster backup, or it is damaged: {error}"))
-        })?;
-        let Some(format) = document.get("leasehold_cluster_backup").and_then(Value::as_u64) else {
-            return Err(bad("this file was not written by `leasehold cluster backup`"));
-        };
-        if format != FORMAT {
-            return Err(bad(&format!(
-                "the backup has format {format}, but this version reads only {FORMAT}; use a newer \
-                 version"
-            )));
-        }
-        let (backup, noted) = (&document["backup"], &document["checksum"]);
-        let computed = checksum(backup);
-        if noted.as_str() != Some(computed.as_str()) {
-            return Err(bad(&format!(
-                "the backup is damaged: the stored checksum is {noted}, but the computed checksum \
-                 is \"{computed}\"; use another backup"
-            )));
-        }
-        Self::deserialize(backup).map_err(|error| bad(&error.to_string()))
+        Self::verify(Input::open(path, timeout)?)
+            .map_err(|why| Failure::usage(format!("cannot restore from {}: {why}", path.display())))
     }
 
     /// Describes the leases in the backup that can outlast `time`. `None` if there are none.
@@ -158,6 +188,7 @@ mod tests {
         };
         ClusterBackup {
             cluster_id: "prod-1".to_owned(),
+            time: "2027-01-04T03:00:00.000Z".to_owned(),
             next_token: 1 << 51,
             settings: [("ttl_max".to_owned(), "1day".to_owned())].into(),
             claims: 2,

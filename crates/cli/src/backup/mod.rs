@@ -1,15 +1,19 @@
-//! Backup input and output, and the file format of a cluster backup.
+//! Backup input and output, and the file formats.
 //!
 //! A thread does the reads or writes, because a pipe can block forever. Meanwhile the async runtime
 //! keeps handling the connection, signals and timeouts.
 
 mod cluster;
 mod input;
+mod kind;
+mod store;
 mod target;
 
 pub(crate) use cluster::ClusterBackup;
 pub(crate) use input::Input;
-pub(crate) use target::{BackupKind, Output, TargetArgs};
+pub(crate) use kind::Backup;
+pub(crate) use store::{StoreBackup, StoreBackupReader, StoreBackupWriter};
+pub(crate) use target::{Output, TargetArgs};
 
 /// The maximum size of one read or write. Each completed one resets the stall timeout.
 const CHUNK_BYTES: usize = 64 << 10;

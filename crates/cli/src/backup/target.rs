@@ -1,69 +1,64 @@
 //! Writes a backup to a file, to stdout, or into a directory that keeps the last few backups.
 
 use std::fs::{self, File};
-use std::io::{self, IsTerminal, Read, Write};
+use std::io::{self, IsTerminal, Read, Seek, Write};
 use std::num::NonZeroUsize;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use leasehold_admin::Error;
 use leasehold_clock::{Clock, MachineClock};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
+use super::kind::{Backup, START_BYTES};
 use super::{CHUNK_BYTES, PAUSE_TIMEOUTS};
 use crate::common::Common;
 use crate::exit::{Exit, Failure};
-use crate::output::{Format, Show, format_duration, say};
+use crate::output::{Format, format_duration, rfc3339, say};
 use crate::signals;
 
-/// How much of an existing file is read to recognise a backup. A whole cluster backup fits within
-/// this size.
-const START_BYTES: u64 = 1 << 20;
 const KEEP_DEFAULT: usize = 7;
-
-/// The kind of a backup: cluster or store.
-pub(crate) struct BackupKind {
-    /// The file name prefix in a backup directory.
-    pub(crate) name: &'static str,
-    pub(crate) is_binary: bool,
-    /// Recognises a backup of this kind by its first bytes.
-    pub(crate) is_backup: fn(&[u8]) -> bool,
-}
+/// The start of the name of a file that is being written.
+const UNFINISHED: &str = ".unfinished-backup-";
+/// How many characters of its source a file's name has. The last ones are random.
+const SOURCE_CHARS_MAX: usize = 100;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct TargetArgs {
     /// A file, an existing directory, or "-" for stdout
     ///
-    /// If the file holds an earlier backup, it is replaced once the new one is complete. No other
-    /// file is overwritten. In a directory, a new file with a timestamp in its name is created.
-    /// With "-", the summary goes to stderr, and the backup fails if stdout blocks for 30 times
-    /// --timeout.
+    /// If the file holds an earlier backup from the same cluster, it is replaced once the new one is
+    /// complete and verified. No other file is overwritten. In a directory, the new file's name has
+    /// the time and the cluster id. With "-", the summary goes to stderr, and the backup fails if
+    /// stdout blocks for 30 times --timeout.
     target: PathBuf,
-    /// Number of backups of this kind to keep in the directory. Older ones are deleted when the new
-    /// one is complete [default: 7]
+    /// Number of backups of this cluster or store to keep in the directory. Older ones are deleted
+    /// once the new one is verified. Those of other or lost clusters and stores stay [default: 7]
     #[arg(long, value_name = "N")]
     keep: Option<NonZeroUsize>,
 }
 
 impl TargetArgs {
-    /// Saves the backup that `write` produces, and prints its summary. Runs `record` if the backup
-    /// is complete.
-    pub(crate) async fn save<S: Show>(
+    /// Saves the backup that `write` produces, and prints its summary. `write` also gets the unix
+    /// time in milliseconds. Runs `record` if the backup is complete.
+    pub(crate) async fn save<B: Backup>(
         &self,
         common: &Common,
-        kind: &BackupKind,
-        write: impl AsyncFnOnce(&mut Output) -> Result<S, Failure>,
+        write: impl AsyncFnOnce(&mut Output, u64) -> Result<B, Failure>,
         record: impl Future<Output = Result<(), Error>>,
     ) -> Result<Exit, Failure> {
         // The signals are caught, so that an interrupted backup deletes its unfinished file.
         let mut signals = signals::catch_termination()?;
+        let time_ms = MachineClock.wall_clock_ms();
+        let write = async |output: &mut Output| write(output, time_ms).await;
         let save = async {
             match self.target.to_str() {
                 Some("-" | "/dev/stdout") if self.keep.is_none() => {
-                    save_to_stdout(common, kind, write).await?;
+                    save_to_stdout(common, write).await?
                 }
-                _ => common.output.show(&self.save_to_file(common, kind, write).await?)?,
+                _ if self.target.is_dir() => self.save_to_directory(common, time_ms, write).await?,
+                _ => self.save_to_file(common, write).await?,
             }
             if let Err(error) = record.await {
                 say(&format!(
@@ -79,63 +74,77 @@ impl TargetArgs {
         }
     }
 
-    async fn save_to_file<S>(
+    async fn save_to_file<B: Backup>(
         &self,
         common: &Common,
-        kind: &BackupKind,
-        write: impl AsyncFnOnce(&mut Output) -> Result<S, Failure>,
-    ) -> Result<S, Failure> {
-        let (mut path, is_directory) = (self.target.clone(), self.target.is_dir());
-        if is_directory {
-            let now = UNIX_EPOCH + Duration::from_millis(MachineClock.wall_clock_ms());
-            let time = humantime::format_rfc3339_seconds(now).to_string();
-            path.push(format!("{}-{}.backup", kind.name, time.replace(['-', ':'], "")));
-        } else if self.keep.is_some() || path.to_string_lossy().ends_with('/') {
+        write: impl AsyncFnOnce(&mut Output) -> Result<B, Failure>,
+    ) -> Result<(), Failure> {
+        if self.keep.is_some() || self.target.to_string_lossy().ends_with('/') {
             return Err(Failure::usage(format!(
                 "{} is not a directory; create it, or specify a file without --keep",
-                path.display()
+                self.target.display()
             )));
         }
-        let new = NewFile::create(&path, kind.is_backup)?;
-        let file = new.file.as_file().try_clone()?;
-        let summary = write(&mut Output::new(&path, file, common.timeout)?).await?;
-        new.finish()?;
-        if is_directory {
-            say(&format!("leasehold: wrote {}", path.display()));
-            if let Err(error) = self.delete_old(kind, &path) {
-                say(&format!("leasehold: the older backups cannot be deleted: {error}"));
-            }
-        }
-        Ok(summary)
+        cluster_of_replaced::<B>(&self.target)?;
+        // For a symlink, replace its target.
+        let path = self.target.canonicalize().unwrap_or_else(|_| self.target.clone());
+        let new = NewFile::write(directory_of(&path), &self.target, common, write).await?;
+        common.output.show(&new.rename(&path)?)
+    }
+
+    async fn save_to_directory<B: Backup>(
+        &self,
+        common: &Common,
+        time_ms: u64,
+        write: impl AsyncFnOnce(&mut Output) -> Result<B, Failure>,
+    ) -> Result<(), Failure> {
+        let new = NewFile::write(&self.target, &self.target, common, write).await?;
+        let source = new.backup.source().replace(|c: char| !c.is_ascii_alphanumeric(), "-");
+        let end = format!("Z-{}.backup", &source[source.len().saturating_sub(SOURCE_CHARS_MAX)..]);
+        let time = rfc3339(time_ms)[..19].replace(['-', ':'], "");
+        let path = self.target.join(format!("{}-{time}{end}", B::KIND));
+        let backup = new.rename(&path)?;
+        say(&format!("leasehold: wrote {}", path.display()));
+        self.delete_old::<B>(&path, &end).map_err(|error| {
+            Failure::other(format!(
+                "the backup is complete, but older ones cannot be deleted: {error}"
+            ))
+        })?;
+        common.output.show(&backup)
     }
 
     /// Deletes the oldest backups beyond `--keep`. Considers only files whose names equal `new`
-    /// apart from the digits. `new` itself is never deleted, because the clock may have been set
-    /// back.
-    fn delete_old(&self, kind: &BackupKind, new: &Path) -> io::Result<()> {
-        let shape = |path: &Path| path.to_string_lossy().replace(|c: char| c.is_ascii_digit(), "0");
+    /// apart from the time, which `end` follows. `new` itself is never deleted, because the clock
+    /// may have been set back.
+    fn delete_old<B: Backup>(&self, new: &Path, end: &str) -> io::Result<()> {
+        let shape = |path: &Path| {
+            Some(
+                path.to_string_lossy()
+                    .strip_suffix(end)?
+                    .replace(|c: char| c.is_ascii_digit(), "0"),
+            )
+        };
         let mut old = Vec::new();
         for entry in fs::read_dir(&self.target)? {
             let path = entry?.path();
-            let is_backup = || may_replace(&path, kind.is_backup).unwrap_or(false);
-            if path != new && shape(&path) == shape(new) && is_backup() {
+            let is_backup = || start_of(&path).is_ok_and(|start| B::is_backup(&start));
+            if path != new && shape(&path) == shape(new) && path.is_file() && is_backup() {
                 old.push(path);
             }
         }
         old.sort();
         let keep = self.keep.map_or(KEEP_DEFAULT, NonZeroUsize::get);
-        old.iter().rev().skip(keep - 1).try_for_each(fs::remove_file)
+        old.iter().rev().skip(keep - 1).try_for_each(|path| remove(path))
     }
 }
 
-async fn save_to_stdout<S: Show>(
+async fn save_to_stdout<B: Backup>(
     common: &Common,
-    kind: &BackupKind,
-    write: impl AsyncFnOnce(&mut Output) -> Result<S, Failure>,
+    write: impl AsyncFnOnce(&mut Output) -> Result<B, Failure>,
 ) -> Result<(), Failure> {
     let (name, file) =
         (Path::new("stdout"), File::from(io::stdout().as_fd().try_clone_to_owned()?));
-    if kind.is_binary && file.is_terminal() {
+    if B::IS_BINARY && file.is_terminal() {
         return Err(Failure::usage(
             "stdout is a terminal, which would damage the backup; add `> FILE`, and run a \
              container without -t",
@@ -185,53 +194,114 @@ impl Output {
     }
 }
 
-/// A temporary file that is renamed into place when complete, and deleted if dropped earlier.
-#[derive(Debug)]
-struct NewFile {
-    path: PathBuf,
-    replaces: bool,
+/// A verified backup in a temporary file, which is deleted unless it is renamed.
+struct NewFile<B> {
     file: tempfile::NamedTempFile,
+    backup: B,
 }
 
-impl NewFile {
-    /// Refuses to replace anything but an empty file or an earlier backup of the same kind.
-    fn create(path: &Path, is_backup: fn(&[u8]) -> bool) -> Result<Self, Failure> {
-        let at_path = |error: io::Error| write_failure(path, &error);
-        let replaces = path.try_exists().map_err(at_path)?;
-        if replaces && !may_replace(path, is_backup).map_err(at_path)? {
-            return Err(Failure::usage(format!(
-                "{} exists, and is not an earlier backup of this kind; choose another name, or \
-                 delete it first",
-                path.display()
-            )));
+impl<B: Backup> NewFile<B> {
+    /// Writes a backup into `directory`, syncs it, and reads it back. Errors show `name`.
+    async fn write(
+        directory: &Path,
+        name: &Path,
+        common: &Common,
+        write: impl AsyncFnOnce(&mut Output) -> Result<B, Failure>,
+    ) -> Result<Self, Failure> {
+        let at_name = |error: io::Error| write_failure(name, &error);
+        let file =
+            tempfile::NamedTempFile::with_prefix_in(UNFINISHED, directory).map_err(at_name)?;
+        // Without locks, the file of a killed backup cannot be told from that of a running one.
+        if file.as_file().try_lock().is_ok()
+            && let Err(error) = delete_abandoned(directory, file.path())
+        {
+            say(&format!("leasehold: the files of killed backups cannot be deleted: {error}"));
         }
-        // For a symlink, replace its target.
-        let path = if replaces { path.canonicalize().map_err(at_path)? } else { path.to_owned() };
-        let file = tempfile::NamedTempFile::with_prefix_in(".unfinished-", directory_of(&path));
-        Ok(Self { path, replaces, file: file.map_err(at_path)? })
+        write(&mut Output::new(name, file.as_file().try_clone()?, common.timeout)?).await?;
+        let (mut written, (sender, verified)) = (file.as_file().try_clone()?, oneshot::channel());
+        std::thread::Builder::new().spawn(move || {
+            let synced = written.sync_all().and_then(|()| written.rewind());
+            let _interrupted = sender.send(synced.map(|()| B::verify(written)));
+        })?;
+        let verified = verified.await.map_err(Failure::from_error)?.map_err(at_name)?;
+        let backup = verified.map_err(|why| {
+            Failure::other(format!(
+                "the new backup for {} fails its verification: {why}",
+                name.display()
+            ))
+        })?;
+        Ok(Self { file, backup })
     }
 
-    fn finish(self) -> Result<(), Failure> {
-        let Self { path, replaces, file } = self;
-        let done = file.as_file().sync_all().and_then(|()| {
-            file.persist(&path)?;
-            File::open(directory_of(&path))?.sync_all()
-        });
-        done.map_err(|error| write_failure(&path, &error))?;
+    fn rename(self, path: &Path) -> Result<B, Failure> {
+        let (Self { file, backup }, replaces) = (self, path.exists());
+        if let Some(other) = cluster_of_replaced::<B>(path)?.filter(|it| it != backup.cluster_id())
+        {
+            return Err(Failure::usage(format!(
+                "{} is a backup from cluster {other}, not from {}; choose another name, or move it \
+                 away first",
+                path.display(),
+                backup.cluster_id()
+            )));
+        }
+        let renamed = file.persist(path).map_err(io::Error::from);
+        let done = renamed.and_then(|_| File::open(directory_of(path))?.sync_all());
+        done.map_err(|error| write_failure(path, &error))?;
         if replaces {
             say(&format!("leasehold: replaced {}", path.display()));
         }
-        Ok(())
+        Ok(backup)
     }
 }
 
-fn may_replace(path: &Path, is_backup: fn(&[u8]) -> bool) -> io::Result<bool> {
-    if !path.is_file() {
-        return Ok(false);
+/// Deletes the unfinished files of killed backups, because they would fill the disk. A running
+/// backup locks its file before it writes the first byte.
+fn delete_abandoned(directory: &Path, own: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        let name = entry.file_name();
+        if name.to_string_lossy().starts_with(UNFINISHED)
+            && Some(&*name) != own.file_name()
+            && entry.metadata().is_ok_and(|it| it.is_file() && it.len() > 0)
+            && File::options().write(true).open(entry.path()).is_ok_and(|it| it.try_lock().is_ok())
+        {
+            remove(&entry.path())?;
+        }
     }
+    Ok(())
+}
+
+/// Deletes a file, unless a concurrent backup has deleted it.
+fn remove(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(io::Error::other(format!("{}: {error}", path.display())))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The cluster of the backup at `path`, if there is one. Refuses to replace anything but an empty
+/// file or a backup of the same kind.
+fn cluster_of_replaced<B: Backup>(path: &Path) -> Result<Option<String>, Failure> {
+    let at_path = |error: io::Error| write_failure(path, &error);
+    if !path.try_exists().map_err(at_path)? {
+        return Ok(None);
+    }
+    match path.is_file().then(|| start_of(path)).transpose().map_err(at_path)? {
+        Some(start) if start.is_empty() || B::is_backup(&start) => Ok(B::cluster_of(&start)),
+        _ => Err(Failure::usage(format!(
+            "{} exists, and is not an earlier backup of this kind; choose another name, or delete \
+             it first",
+            path.display()
+        ))),
+    }
+}
+
+fn start_of(path: &Path) -> io::Result<Vec<u8>> {
     let mut start = Vec::new();
     File::open(path)?.take(START_BYTES).read_to_end(&mut start)?;
-    Ok(start.is_empty() || is_backup(&start))
+    Ok(start)
 }
 
 fn directory_of(path: &Path) -> &Path {

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use crate::backup::{ClusterBackup, Output, TargetArgs};
 use crate::common::{Common, duration};
 use crate::exit::{Exit, Failure};
-use crate::output::{Show, format_duration, say};
+use crate::output::{Show, format_duration, rfc3339, say};
 
 /// After this delay, `init` reports that it is waiting for a store.
 const NOTICE_AFTER: Duration = Duration::from_secs(1);
@@ -190,13 +190,6 @@ struct RecoveryArgs {
     above: u64,
 }
 
-impl Show for ClusterBackup {
-    fn text(&self) -> String {
-        let ClusterBackup { cluster_id, next_token, claims, .. } = self;
-        format!("cluster {cluster_id}: {claims} claims, next token {next_token}")
-    }
-}
-
 impl Show for ClusterMembers {
     fn text(&self) -> String {
         let name = |member: &Member| match member.is_voter {
@@ -239,6 +232,7 @@ pub(crate) async fn run(common: &Common, args: &ClusterArgs) -> Result<Exit, Fai
                 try_join_all(common.store.iter().map(|it| NewStore::fetch_status(common, it)))
                     .await?;
             NewStore::check_one_database(&stores)?;
+            stores.iter().try_for_each(NewStore::check_no_restore)?;
             if after.grace_period.is_none() {
                 options.earlier_leases = stores.iter().find_map(NewStore::earlier_leases);
             }
@@ -256,7 +250,8 @@ pub(crate) async fn run(common: &Common, args: &ClusterArgs) -> Result<Exit, Fai
             output.show(&members)?;
             say(&format!(
                 "leasehold: the cluster does not grant leases for the first {}; if a store \
-                 belonged to the lost cluster, run `leasehold data adopt {}`",
+                 belonged to the lost cluster, run `leasehold data adopt {}`. If the store has lost \
+                 its data, run `leasehold data restore` instead",
                 format_duration(options.grace_period),
                 members.cluster_id
             ));
@@ -301,14 +296,14 @@ pub(crate) async fn run(common: &Common, args: &ClusterArgs) -> Result<Exit, Fai
 
 async fn back_up(common: &Common, target: &TargetArgs, local: bool) -> Result<Exit, Failure> {
     let admin = common.cluster_admin()?;
-    let write = async |output: &mut Output| {
+    let write = async |output: &mut Output, time_ms| {
         let answer = if local { admin.local_backup().await } else { admin.backup().await };
-        let backup = ClusterBackup::from(answer?);
+        let backup = ClusterBackup { time: rfc3339(time_ms), ..answer?.into() };
         output.write(backup.encode()?.into()).await.map(|()| backup)
     };
     // A local backup can be out of date, so it must not silence the overdue-backup alert.
     let record = async { if local { Ok(()) } else { admin.record_backup(None).await } };
-    target.save(common, &ClusterBackup::KIND, write, record).await
+    target.save(common, write, record).await
 }
 
 /// Prints the message `done` if the command has changed nothing.
@@ -356,6 +351,20 @@ impl<'a> NewStore<'a> {
             ),
             ..Error::from(StoreRefusal::WrongDatabase).into()
         })
+    }
+
+    /// Fails if the store has only a part of a backup.
+    fn check_no_restore(&self) -> Result<(), Failure> {
+        if !self.status.as_ref().is_ok_and(|it| it.is_restore_unfinished) {
+            return Ok(());
+        }
+        let failure = Failure::from(StoreRefusal::RestoreUnfinished);
+        let message = format!(
+            "{}: {failure}. Nothing was changed. If the restore needs a new cluster, initialise that \
+             without --store",
+            self.address
+        );
+        Err(Failure { message, ..failure })
     }
 
     /// Returns a message if the store has seen a token, which shows that an earlier cluster

@@ -13,7 +13,10 @@ const GROUPS: [(&str, &[&str]); 5] = [
         "For operators",
         &["status", "doctor", "ui", "history", "revoke", "force-release", "health", "bench"],
     ),
-    ("For administrators", &["server", "store", "cluster", "certs", "access", "completions"]),
+    (
+        "For administrators",
+        &["server", "store", "cluster", "verify-backup", "certs", "access", "completions"],
+    ),
 ];
 
 /// Replaces clap's flat list of subcommands with one list per group. The subcommands of the result

@@ -34,6 +34,7 @@ mod set_note;
 mod status;
 mod store;
 mod ui;
+mod verify_backup;
 mod watch;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
@@ -81,6 +82,7 @@ enum Command {
     Doctor(doctor::DoctorArgs),
     Ui(ui::UiArgs),
     Cluster(cluster::ClusterArgs),
+    VerifyBackup(verify_backup::VerifyBackupArgs),
     Health(health::HealthArgs),
     Dev(dev::DevArgs),
     Demo(demo::DemoArgs),
@@ -149,6 +151,7 @@ pub(crate) fn run(Cli { common, command }: &Cli) -> Result<Exit, Failure> {
     let needs_no_files = match command {
         Command::Server(_) | Command::Store(_) | Command::Dev(_) | Command::Demo(_) => true,
         Command::Actor(_) | Command::Certs(_) | Command::Access(_) => true,
+        Command::VerifyBackup(_) => true,
         // The helpers of `lock` do not open connections, and the TLS files may be gone after a long
         // wait.
         Command::Watchdog(_) | Command::Gate(_) => true,
@@ -188,9 +191,8 @@ pub(crate) fn run(Cli { common, command }: &Cli) -> Result<Exit, Failure> {
             diagnose_cluster(common, observe::run(common, args)).boxed_local()
         }
         Command::Bench(args) => diagnose_cluster(common, bench::run(common, args)).boxed_local(),
-        Command::Data(args) if args.is_restore() => {
-            diagnose_cluster(common, data::run(common, args)).boxed_local()
-        }
+        // A restore needs the cluster and the store, so it diagnoses each of them itself.
+        Command::Data(args) if args.is_restore() => data::run(common, args).boxed_local(),
         Command::Data(args) => diagnose_store(common, data::run(common, args)).boxed_local(),
         Command::Status(args) => status::run(common, args).boxed_local(),
         Command::History(args) => history::run(common, args).boxed_local(),
@@ -206,6 +208,7 @@ pub(crate) fn run(Cli { common, command }: &Cli) -> Result<Exit, Failure> {
         Command::Store(args) => return store::run(args, log),
         Command::Certs(args) => return certs::run(args),
         Command::Access(args) => return access::run(common.output, args),
+        Command::VerifyBackup(args) => return verify_backup::run(common, args),
         Command::Completions(args) => return completions::run(args, &Cli::command()),
         Command::Man(args) => return man::run(args, Cli::command()),
         Command::Watchdog(args) => return watchdog::run(args),

@@ -21,10 +21,10 @@ use leasehold_fence::Floor;
 use leasehold_limits::Limit;
 use leasehold_types::{ClusterId, Fault, Source};
 
-use crate::rules::{Entry, Page, Query, Request, WriteResult};
+use crate::rules::{BackupEntry, Page, Query, Request, RestoreProgress, WriteResult};
 use queue::{PendingOutcome, StreamState};
 
-/// The error message when a backup, restore or verification is requested for data in PostgreSQL.
+/// The error message when a backup or verification is requested for data in PostgreSQL.
 pub(crate) const USE_DATABASE_TOOLS: &str = "the data of this store is in PostgreSQL: use the \
     tools of that database, such as pg_dump; after a restore, block all clients until \
     `leasehold data adopt` has run";
@@ -88,13 +88,11 @@ pub(crate) enum Lookup {
     RaiseFirst(Request),
 }
 
-pub(crate) type Backup = BoxStream<'static, Result<BackupPart, Fault>>;
-
-pub(crate) struct BackupPart {
-    /// Each entry with its resource and the resource's creator.
-    pub(crate) entries: Vec<(String, u64, Entry)>,
-    /// The store's counters. Set only in the last part, which has no entries.
-    pub(crate) end: Option<Counters>,
+/// A consistent snapshot of a store.
+pub(crate) struct Backup {
+    pub(crate) counters: Counters,
+    /// All values, in parts.
+    pub(crate) parts: BoxStream<'static, Result<Vec<BackupEntry>, Problem>>,
 }
 
 /// Statistics and settings of a store.
@@ -120,6 +118,7 @@ pub struct Counters {
     pub(crate) store_id: u64,
     /// Commits since the store was created.
     pub(crate) commits: u64,
+    pub(crate) restore: RestoreProgress,
 }
 
 /// The `[postgres]` section of the config. Every build can parse it.

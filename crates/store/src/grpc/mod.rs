@@ -26,8 +26,8 @@ use crate::pipeline::{Call, Pipeline};
 use crate::store::Store;
 
 /// How long a client may take to read one part of a backup. Until then, the store keeps its
-/// snapshot. The limit is long, because the store sees no progress within a part. Keepalive pings
-/// detect a dead client much sooner.
+/// snapshot, if it has the disk space. The limit is long, because the store sees no progress
+/// within a part. Keepalive pings detect a dead client much sooner.
 const UNREAD_MAX: Duration = Duration::from_secs(3_600);
 
 pub(crate) type DataServer = StoreServiceServer<Service>;
@@ -119,6 +119,10 @@ impl StoreAdminService for Service {
             }
         });
         Ok(Response::new(ReceiverStream::new(stream)))
+    }
+
+    async fn restore(&self, request: Request<pb::RestoreRequest>) -> Reply<pb::RestoreResponse> {
+        self.call(request).await
     }
 
     async fn adopt(&self, request: Request<pb::AdoptRequest>) -> Reply<pb::AdoptResponse> {

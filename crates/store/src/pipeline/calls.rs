@@ -1,23 +1,28 @@
 //! The handlers of the store's API calls.
 
+use std::ops::RangeInclusive;
 use std::sync::atomic::Ordering;
 
-use futures_util::stream::{BoxStream, StreamExt};
+use futures_util::stream::{self, BoxStream, StreamExt};
 use leasehold_access::rpcs::{self, Rpc};
 use leasehold_api::Problem;
 use leasehold_api::pb::store::v1 as pb;
 use leasehold_fence::{Floor, Mark};
 use leasehold_host::{AuditGuard, Context, Protection};
 use leasehold_types::{
-    AccessRefusal, BadField, CheckedStoreGet, CheckedStoreList, CheckedWrite, ClusterId,
-    FencingToken, MutationKind, ResourceName, check_prune_prefix,
+    AccessRefusal, BadField, CheckedMutation, CheckedStoreGet, CheckedStoreList, CheckedWrite,
+    ClusterId, FencingToken, MutationKind, ResourceName, check_prune_prefix,
 };
 
 use super::{Answer, Call, Operation, Pipeline};
-use crate::engine::{BackupPart, Counters, USE_DATABASE_TOOLS};
+use crate::engine::{Backup, Counters};
 use crate::rules::{
-    Entry, LowerFloor, Prune, PruneResult, Query, Request, Reset, WriteResult, check_cluster,
+    BackupEntry, Entry, LowerFloor, Prune, PruneResult, Query, Request, Reset, Restore,
+    RestoreStep, WriteResult, check_cluster,
 };
+
+/// The largest revision in a backup. It leaves room in PostgreSQL's `bigint` to skip revisions.
+const REVISION_MAX: u64 = 1 << 62;
 
 impl Call for pb::WriteRequest {
     const RPC: Rpc = rpcs::STORE_WRITE;
@@ -280,33 +285,101 @@ impl Operation for pb::BackupRequest {
 
     async fn run(self, pipeline: &Pipeline, context: &Context) -> Result<Self::Answer, Problem> {
         let permit = context.take(&pipeline.backups, 1)?;
-        // Refuses to back up an unbound store, because the empty result could overwrite the backup
-        // that is needed to restore it.
-        check_cluster(pipeline.store.engine.probe(context.source(), false).await?.as_ref(), None)?;
-        let parts = pipeline.store.engine.backup(context.source()).await?;
-        let mut audit = AuditGuard::begin(context, "ends a backup", "", "");
-        if parts.is_none() {
-            audit.record(&Err::<(), _>(USE_DATABASE_TOOLS));
-        }
-        let encode = move |part: Result<BackupPart, _>| {
+        let Some(Backup { counters, parts }) =
+            pipeline.store.engine.backup(context.source()).await?
+        else {
+            return Ok(None);
+        };
+        // Refuses to back up an unbound store, because it can be empty or partly restored.
+        check_cluster(counters.cluster_id.as_ref(), None)?;
+        let (mut missing, mut audit) =
+            (counters.keys, AuditGuard::begin(context, "ends a backup", "", ""));
+        let mut status = Some(encode_counters(counters));
+        let encode = move |part: Result<Vec<BackupEntry>, Problem>| {
             let _held_by_the_stream = &permit;
-            if !matches!(part, Ok(BackupPart { end: None, .. })) {
+            missing = missing.saturating_sub(part.as_ref().map_or(0, Vec::len) as u64);
+            if missing == 0 || part.is_err() {
                 audit.record(&part);
             }
-            part.map(encode_part).map_err(Problem::from)
+            let entries = part?.into_iter().map(encode_backup_entry).collect();
+            Ok(pb::BackupResponse { entries, status: status.take() })
         };
-        Ok(parts.map(|parts| parts.map(encode).boxed()))
+        Ok(Some(stream::iter([Ok(Vec::new())]).chain(parts).map(encode).boxed()))
     }
 }
 
-fn encode_part(part: BackupPart) -> pb::BackupResponse {
-    let row = |(resource, creator, entry)| pb::BackupEntry {
-        resource,
-        creator,
-        entry: Some(encode_entry(entry)),
+impl Call for pb::RestoreRequest {
+    const RPC: Rpc = rpcs::STORE_RESTORE;
+    type Operation = Restore;
+    type Response = pb::RestoreResponse;
+
+    fn database_id(&self) -> u64 {
+        self.database_id
+    }
+
+    fn cluster_id(&mut self) -> Option<&mut String> {
+        Some(&mut self.cluster_id)
+    }
+
+    fn check(self) -> Result<Restore, BadField> {
+        use pb::restore_request::Step;
+        let Self { restore_id: id, sequence, cluster_id, step, .. } = self;
+        check_number("restore_id", id, 1..=u64::MAX)?;
+        let is_first = matches!(step, Some(Step::Begin(_)));
+        if is_first != (sequence == 1) || sequence == 0 {
+            let allowed = "1 for `begin`, and one more for each later step";
+            return Err(BadField::new("sequence", sequence.to_string(), allowed));
+        }
+        let step =
+            match step.ok_or_else(|| BadField::new("step", "nothing", "begin, part or finish"))? {
+                Step::Begin(pb::RestoreBegin { previous_restore_id: previous_id }) => {
+                    RestoreStep::Begin { previous_id, discarded: Default::default() }
+                }
+                Step::Part(pb::RestorePart { entries }) => RestoreStep::Part(
+                    entries.into_iter().map(check_backup_entry).collect::<Result<_, _>>()?,
+                ),
+                Step::Finish(pb::RestoreFinish { floor, revision }) => RestoreStep::Finish {
+                    floor: FencingToken::from_wire(floor)?,
+                    revision: check_number("revision", revision, 0..=REVISION_MAX)?,
+                },
+            };
+        Ok(Restore { id, sequence, cluster_id: ClusterId::new(&cluster_id)?, step })
+    }
+
+    fn encode(discarded: u64, _: &Context) -> Self::Response {
+        pb::RestoreResponse { discarded }
+    }
+}
+
+fn check_backup_entry(raw: pb::BackupEntry) -> Result<BackupEntry, BadField> {
+    let pb::BackupEntry { resource, creator, entry } = raw;
+    let pb::Entry { key, value, version, token } = entry.unwrap_or_default();
+    ResourceName::new(&resource)?;
+    // The rules for keys and values are those of a put.
+    let operation = Some(pb::mutation::Operation::Put(pb::Put { key, value: value.clone() }));
+    let key = CheckedMutation::try_from(pb::Mutation { operation, expected_version: None })?.key;
+    check_number("version", version, 1..=REVISION_MAX)?;
+    check_number("token", token, 1..=i64::MAX as u64)?;
+    Ok(BackupEntry { resource, creator, entry: Entry { key, value, version, token } })
+}
+
+fn check_number(
+    field: &'static str,
+    number: u64,
+    allowed: RangeInclusive<u64>,
+) -> Result<u64, BadField> {
+    let bad = || {
+        BadField::new(
+            field,
+            number.to_string(),
+            format!("{} to {}", allowed.start(), allowed.end()),
+        )
     };
-    let entries = part.entries.into_iter().map(row).collect();
-    pb::BackupResponse { entries, end: part.end.map(encode_counters) }
+    allowed.contains(&number).then_some(number).ok_or_else(bad)
+}
+
+fn encode_backup_entry(BackupEntry { resource, creator, entry }: BackupEntry) -> pb::BackupEntry {
+    pb::BackupEntry { resource, creator, entry: Some(encode_entry(entry)) }
 }
 
 fn encode_counters(counters: Counters) -> pb::StatusResponse {
@@ -321,6 +394,8 @@ fn encode_counters(counters: Counters) -> pb::StatusResponse {
         highest_token: counters.highest_token,
         mark_resets: counters.mark_resets,
         database_id: counters.store_id,
+        restore_id: counters.restore.id,
+        is_restore_unfinished: counters.restore.is_unfinished(),
         ..Default::default()
     }
 }

@@ -28,7 +28,8 @@ use parking_lot::Mutex;
 
 use crate::execution::Execution;
 use crate::rules::{
-    LowerFloor, Page, Prune, PruneResult, Query, Request, Reset, WriteResult, check_cluster,
+    LowerFloor, Page, Prune, PruneResult, Query, Request, Reset, Restore, RestoreStep, WriteResult,
+    check_cluster,
 };
 use crate::store::Store;
 use diagnostics::StaleRefusals;
@@ -213,7 +214,9 @@ impl Operation for Request {
 
     fn audit(&self, context: &Context) -> Option<AuditGuard> {
         let (what, details) = match self {
-            Self::Write(_) | Self::Raise { .. } | Self::Prune(..) => return None,
+            Self::Write(_) | Self::Raise { .. } | Self::Prune(..) | Self::Restore(_) => {
+                return None;
+            }
             Self::Adopt { cluster_id, first_token } => {
                 ("adopts a cluster", format!("{cluster_id} from token {first_token}"))
             }
@@ -247,6 +250,32 @@ impl Operation for Prune {
         let result = Arc::new(OnceLock::new());
         Request::Prune(self, result.clone()).run(pipeline, context).await?;
         Ok(result.get().cloned().expect("the engine fills it in before it answers"))
+    }
+}
+
+impl Operation for Restore {
+    /// The number of discarded rows.
+    type Answer = u64;
+
+    fn audit(&self, context: &Context) -> Option<AuditGuard> {
+        let Self { id, cluster_id, step, .. } = self;
+        let (what, details) = match step {
+            RestoreStep::Begin { .. } => ("begins a restore", format!("{id:016x}")),
+            RestoreStep::Part(_) => return None,
+            RestoreStep::Finish { floor, .. } => {
+                ("finishes a restore", format!("{id:016x} for {cluster_id} from token {floor}"))
+            }
+        };
+        Some(AuditGuard::begin(context, what, "", &details))
+    }
+
+    async fn run(self, pipeline: &Pipeline, context: &Context) -> Result<u64, Problem> {
+        let discarded = match &self.step {
+            RestoreStep::Begin { discarded, .. } => discarded.clone(),
+            _ => Arc::default(),
+        };
+        Request::Restore(self).run(pipeline, context).await?;
+        Ok(discarded.load(Ordering::Relaxed))
     }
 }
 

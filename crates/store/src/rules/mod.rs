@@ -10,11 +10,13 @@ pub(crate) mod answer;
 pub(crate) mod mutations;
 mod query;
 mod request;
+mod restore;
 
+pub(crate) use query::{BackupEntry, Query, end_of};
 pub use query::{Entry, Page};
-pub(crate) use query::{Query, end_of};
 pub use request::WriteResult;
 pub(crate) use request::{LowerFloor, Outcome, Prune, PruneResult, Request, Reset};
+pub(crate) use restore::{Restore, RestoreProgress, RestoreStep};
 
 use leasehold_fence::{Admission, Floor, Mark, Stale};
 use leasehold_limits::table::STORE_RESOURCES;
@@ -40,6 +42,7 @@ pub(crate) struct Metadata {
     pub(crate) highest_prefix_floor: Floor,
     /// How many high-water marks were reset and floors were lowered since the store was created.
     pub(crate) resets: u64,
+    pub(crate) restore: RestoreProgress,
 }
 
 impl Metadata {
@@ -110,6 +113,7 @@ pub(crate) struct Effect<'a> {
 /// Decides whether a request is accepted, and what it changes. `floor` is from
 /// [`Metadata::floor_for`], and `find` looks up a key of the request's resource. The engine
 /// completes an accepted [`Prune`] or [`LowerFloor`], because only it knows the prefixes' floors.
+/// It also changes the rows for an accepted [`Restore`].
 ///
 /// # Errors
 /// A fault of the storage, or a damaged record.
@@ -130,6 +134,7 @@ pub(crate) fn decide<'a>(
         Request::Adopt { cluster_id, first_token } => {
             return Ok(adopt(metadata, cluster_id, *first_token));
         }
+        Request::Restore(step) => return Ok(restore(metadata, step)),
     };
     if let Err(refusal) = check_cluster(metadata.cluster_id.as_ref(), cluster_id) {
         return Ok(Decision::Answer(Err(refusal)));
@@ -214,8 +219,31 @@ fn lower_floor<'a>(metadata: &Metadata, request: &LowerFloor) -> Decision<'a> {
 /// Binds the store to a cluster. Existing high-water marks stay, and are harmless because they are
 /// below the new floor.
 fn adopt<'a>(metadata: &Metadata, cluster: &ClusterId, first_token: FencingToken) -> Decision<'a> {
+    if metadata.restore.is_unfinished() {
+        return Decision::Answer(Err(StoreRefusal::RestoreUnfinished));
+    }
     let floor = metadata.floor.raised_to(Floor::new(first_token.get()));
     Decision::store_wide(Metadata { cluster_id: Some(cluster.clone()), floor, ..*metadata })
+}
+
+/// Decides on one step of a restore. A store is empty if `metadata` counts no resources.
+pub(crate) fn restore<'a>(metadata: &Metadata, request: &Restore) -> Decision<'a> {
+    let same_cluster = match &metadata.cluster_id {
+        Some(own) => check_cluster(Some(own), Some(&request.cluster_id)),
+        None => Ok(()),
+    };
+    let admitted = request.admit(metadata.restore, metadata.resources == 0);
+    let restore = match admitted.and_then(|progress| same_cluster.map(|()| progress)) {
+        Ok(Some(progress)) => progress,
+        done => return Decision::Answer(done.map(|_| WriteResult::NONE)),
+    };
+    let mut metadata = Metadata { cluster_id: None, restore, ..*metadata };
+    if let RestoreStep::Finish { floor, revision } = request.step {
+        metadata.cluster_id = Some(request.cluster_id.clone());
+        metadata.floor = metadata.floor.raised_to(Floor::new(floor.get()));
+        metadata.first_revision = request.skip_revisions(metadata.first_revision.max(revision));
+    }
+    Decision::store_wide(metadata)
 }
 
 fn prune<'a>(metadata: &Metadata, floor: FencingToken) -> Decision<'a> {

@@ -44,6 +44,15 @@ pub struct Entry {
     pub token: u64,
 }
 
+/// A value in a backup.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct BackupEntry {
+    pub(crate) resource: String,
+    /// The caller whose quota the resource counts against.
+    pub(crate) creator: u64,
+    pub(crate) entry: Entry,
+}
+
 impl Query {
     /// The request that raises the high-water mark to this read's token. `None` for a read without
     /// a token.

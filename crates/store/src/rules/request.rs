@@ -7,6 +7,9 @@ use leasehold_types::{
     CheckedMutation, CheckedWrite, ClusterId, FencingToken, MutationKind, StoreRefusal,
 };
 
+use super::query::BackupEntry;
+use super::restore::{Restore, RestoreStep};
+
 /// The fixed overhead that is added to the size of each request and mutation.
 const OVERHEAD_BYTES: usize = 256;
 
@@ -25,6 +28,8 @@ pub(crate) enum Request {
     /// Raise the floor of a prefix, and delete high-water marks below it. The engine fills in the
     /// result.
     Prune(Prune, Arc<OnceLock<PruneResult>>),
+    /// Run one step of a restore.
+    Restore(Restore),
 }
 
 /// One step of a prune.
@@ -95,7 +100,19 @@ impl Request {
     /// The size that counts against the limits of the queue and of a transaction.
     pub(crate) fn bytes(&self) -> usize {
         let mutations = self.mutations().iter().map(|mutation| OVERHEAD_BYTES + mutation.bytes());
-        OVERHEAD_BYTES + mutations.sum::<usize>()
+        let entries =
+            self.restored_entries().iter().map(|BackupEntry { resource, entry, .. }| {
+                OVERHEAD_BYTES + 2 * resource.len() + entry.key.len() + entry.value.len()
+            });
+        OVERHEAD_BYTES + mutations.chain(entries).sum::<usize>()
+    }
+
+    fn restored_entries(&self) -> &[BackupEntry] {
+        if let Self::Restore(Restore { step: RestoreStep::Part(entries), .. }) = self {
+            entries
+        } else {
+            &[]
+        }
     }
 
     pub(crate) fn mutations(&self) -> &[CheckedMutation] {
@@ -104,7 +121,8 @@ impl Request {
 
     /// Whether the request adds no value data to the store.
     pub(crate) fn adds_no_data(&self) -> bool {
-        self.mutations().iter().all(|mutation| mutation.kind == MutationKind::Delete)
+        self.restored_entries().is_empty()
+            && self.mutations().iter().all(|mutation| mutation.kind == MutationKind::Delete)
     }
 
     /// The request's resource. Empty for a store-wide request.
@@ -112,18 +130,22 @@ impl Request {
         match self {
             Self::Write(write) => write.resource.as_str(),
             Self::Raise { resource, .. } | Self::Reset(Reset { resource, .. }) => resource,
-            Self::Adopt { .. } | Self::Prune(..) | Self::LowerFloor(_) => "",
+            Self::Adopt { .. } | Self::Prune(..) | Self::LowerFloor(_) | Self::Restore(_) => "",
         }
     }
 
+    /// The request's token or floor. The smallest token if it has neither.
     pub(crate) fn token(&self) -> FencingToken {
+        const SMALLEST: FencingToken = FencingToken::new(1).expect("1 is not 0");
         match self {
             Self::Write(write) => write.token,
             Self::Raise { token, .. }
             | Self::Adopt { first_token: token, .. }
             | Self::Prune(Prune { floor: token, .. }, _)
             | Self::LowerFloor(LowerFloor { to: token, .. })
+            | Self::Restore(Restore { step: RestoreStep::Finish { floor: token, .. }, .. })
             | Self::Reset(Reset { to: token, .. }) => *token,
+            Self::Restore(_) => SMALLEST,
         }
     }
 

@@ -140,9 +140,26 @@ mod postgres {
         done.await.expect("is empty");
     }
 
-    /// Runs one scenario at a time, because the tests share the database.
+    /// The tests share the database.
+    static DATABASE: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+
+    impl restore::Database for PostgresConfig {
+        async fn open(&mut self, _: u64) -> Store {
+            Store::connect(self, &Config::default()).await.expect("connects")
+        }
+    }
+
+    #[test]
+    #[ignore = "needs PostgreSQL: tests/run.py postgresql"]
+    fn the_postgresql_engine_serves_a_whole_backup_or_nothing() {
+        let _guard = DATABASE.lock();
+        restore::check_restores(40, async || {
+            empty(&database()).await;
+            database()
+        });
+    }
+
     fn run(scenario: Vec<Vec<Request>>) {
-        static DATABASE: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
         let _guard = DATABASE.lock();
         Runtime::new().expect("starts").block_on(async {
             let database = database();

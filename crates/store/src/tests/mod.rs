@@ -11,6 +11,7 @@ mod opening;
 mod power_cuts;
 mod prune;
 mod random;
+mod restore;
 mod rules;
 mod store;
 mod usage;
@@ -185,7 +186,7 @@ fn from_cluster(id: &str, mut request: Request) -> Request {
         Request::Adopt { cluster_id, .. } | Request::Prune(Prune { cluster_id, .. }, _) => {
             *cluster_id = ClusterId::new(id).expect("a good id")
         }
-        Request::Reset(_) | Request::LowerFloor(_) => {}
+        Request::Reset(_) | Request::LowerFloor(_) | Request::Restore(_) => {}
     }
     request
 }

@@ -108,6 +108,7 @@ impl Model {
                 self.floors.push((String::new(), first_token.get()));
                 return Ok(WriteResult { mark: Mark::NONE, revision: 0 });
             }
+            Request::Restore(_) => unreachable!("restores have a test of their own"),
             Request::Reset(reset) => return self.reset(reset),
             Request::LowerFloor(lower) => return self.lower_floor(lower),
             Request::Prune(step, _) => {
@@ -325,6 +326,7 @@ pub(super) fn later(request: &Request, by: usize) -> Request {
         Request::Prune(step, _) => {
             Request::Prune(Prune { floor: later(step.floor), ..step }, Default::default())
         }
+        restore @ Request::Restore(_) => restore,
         Request::LowerFloor(lower) => {
             Request::LowerFloor(LowerFloor { to: later(lower.to), ..lower })
         }

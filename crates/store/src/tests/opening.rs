@@ -12,7 +12,7 @@ use super::*;
 use crate::engine::redb::directory;
 use crate::engine::redb::tables::{FORMAT, NUMBERS, number};
 use crate::engine::redb::verify::open_file;
-use crate::offline::verify;
+use crate::store::verify;
 
 fn config(dir: &Path) -> Config {
     Config { data_dir: dir.to_owned(), ..Config::default() }

@@ -2,6 +2,7 @@
 //! restart.
 
 use crate::support::*;
+use leasehold_api::pb::store::v1::BackupRequest;
 use leasehold_store::Config;
 use leasehold_testkit::SmallDisk;
 use tonic::Code;
@@ -96,4 +97,43 @@ async fn a_store_with_a_full_disk_accepts_deletes_and_then_resumes_writes() {
             store.client.write(write("r", round + 1, 0, [delete(&key)])).await.expect("deletes");
         }
     }
+}
+
+#[tokio::test]
+#[ignore = "needs root on Linux: tests/run.py privileged"]
+async fn stalled_backups_are_cancelled_before_a_write_is_refused() {
+    let disk = SmallDisk::temporary(64);
+    let mut store = start(config_on(&disk)).await;
+    let overwrite = async |store: &mut Store, count: u8| {
+        for key in 0..count {
+            let request =
+                write("r", 1, 0, [put(&(key % 16).to_string(), vec![key; VALUE_BYTES - 99])]);
+            store.client.write(request).await.expect("a backup must not take the space of a write");
+        }
+    };
+    let free = || {
+        rustix::fs::statvfs(disk.path()).map(|it| it.f_bavail * it.f_frsize).expect("is mounted")
+    };
+    // Reads the rest of a backup.
+    let finish = async |mut parts: tonic::Streaming<_>| loop {
+        match parts.message().await {
+            Ok(Some(_)) => {}
+            ended => break ended.map(drop).map_err(|status| failure(&status).reason),
+        }
+    };
+    overwrite(&mut store, 16).await;
+    for round in 0..8 {
+        let before = free();
+        let stalled =
+            store.admin().await.backup(BackupRequest {}).await.expect("begins").into_inner();
+        overwrite(&mut store, 64).await;
+        assert_eq!(finish(stalled).await, Err("BACKUP_CANCELLED".into()), "round {round}");
+        assert!(round > 0 || free() > before / 4, "other programs need the disk, too");
+    }
+    // Refused writes do not cancel a backup, because an operator must be able to save a full store.
+    disk.fill();
+    let sequence = write_until_refused(&mut store, 1).await;
+    let parts = store.admin().await.backup(BackupRequest {}).await.expect("begins").into_inner();
+    assert_eq!(write_until_refused(&mut store, sequence).await, sequence);
+    assert_eq!(finish(parts).await, Ok(()));
 }

@@ -2,7 +2,7 @@
 
 use leasehold_client::StoreStatus;
 use leasehold_clock::first_token_now;
-use leasehold_types::{StoreRefusal, UNBOUND_REMEDY};
+use leasehold_types::{StoreRefusal, UNBOUND_REMEDY, UNFINISHED_RESTORE_REMEDY};
 
 use super::Severity::{Degraded, Down, Warning};
 use super::{Checks, group_by_value, shell_word};
@@ -40,6 +40,13 @@ impl Checks<'_> {
                 }
             }
             let (severity, reason, problem, remedy) = match status {
+                Ok(it) if it.is_restore_unfinished => {
+                    let problem = format!(
+                        "has {} keys of a restore that is running or was interrupted",
+                        it.keys
+                    );
+                    (Down, "RESTORE_UNFINISHED", problem, UNFINISHED_RESTORE_REMEDY.into())
+                }
                 _ if answer.unready == StoreRefusal::Unbound.to_string() => {
                     let problem = "is unbound: it is new, or has lost its data";
                     (Down, "UNBOUND", problem.into(), format!("{UNBOUND_REMEDY} {adopt}"))

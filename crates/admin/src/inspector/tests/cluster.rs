@@ -68,6 +68,7 @@ pub(super) enum Store {
     Stopped,
     Full,
     Unbound,
+    Restoring,
     OfOtherCluster,
     Ahead,
 }
@@ -318,7 +319,8 @@ fn fake_store(at: usize, state: Store) -> FakeServer {
         Store::Good => {}
         Store::Stopped => server.failure = Some(Failure::Refused),
         Store::Full => server.diagnosis.unready = "the disk is full".into(),
-        Store::Unbound => {
+        Store::Unbound | Store::Restoring => {
+            status.is_restore_unfinished = state == Store::Restoring;
             status.cluster_id.clear();
             server.diagnosis.unready = StoreRefusal::Unbound.to_string();
         }

@@ -48,7 +48,8 @@ fn cases() -> impl Strategy<Value = Case> {
                 }
                 _ => Event::SetStore(
                     one % 2,
-                    [Store::Unbound, Store::OfOtherCluster, Store::Ahead][other % 3],
+                    [Store::Unbound, Store::OfOtherCluster, Store::Ahead, Store::Restoring]
+                        [other % 4],
                 ),
             }
         };
@@ -113,7 +114,9 @@ impl<'a> Oracle<'a> {
         let has_failed_store = stores.iter().any(|it| *it != Store::Good);
         if !self.serves
             || has_failed_store && !stores.contains(&Store::Good)
-            || [Store::Unbound, Store::OfOtherCluster, Store::Ahead].into_iter().any(is_unsafe)
+            || [Store::Unbound, Store::Restoring, Store::OfOtherCluster, Store::Ahead]
+                .into_iter()
+                .any(is_unsafe)
             || self.has_old_disk() && !self.has_working_majority()
         {
             "down"
@@ -176,6 +179,7 @@ impl<'a> Oracle<'a> {
             ),
             ("NO_WRITES", has_store(Store::Full), true),
             ("UNBOUND", has_store(Store::Unbound), true),
+            ("RESTORE_UNFINISHED", has_store(Store::Restoring), true),
             ("WRONG_CLUSTER", has_store(Store::OfOtherCluster), true),
             ("STORE_AHEAD", has_store(Store::Ahead), self.serves),
         ]

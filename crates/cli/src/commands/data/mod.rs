@@ -1,23 +1,16 @@
-//! `leasehold data`: reads and writes the store, and backs it up.
+//! `leasehold data`: reads and writes the store, backs it up and repairs it.
 
+mod backup;
 mod keys;
 
 use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
-use std::sync::atomic::Ordering;
 
 use leasehold_admin::{Adoption, LoweredFloor, MarkReset, OldestLease, PruneResult};
-use leasehold_client::StoreStatus;
-use leasehold_client::internal::{address_of_store, check_one_database};
-use leasehold_store::{BACKUP_HEAD, Config, RestoreOptions, encode_backup_part};
-use leasehold_types::ClusterId;
-use serde::Serialize;
 
-use super::daemon::ConfigArgs;
-use crate::backup::{BackupKind, Input, Output, TargetArgs};
+use crate::backup::TargetArgs;
 use crate::common::Common;
-use crate::connect;
 use crate::exit::{Exit, Failure, NOT_ACQUIRED, with_advice};
 use crate::output::{Show, print_bytes, say};
 use keys::{DeleteArgs, FenceArgs, GetArgs, ListArgs, Store, ValueArgs};
@@ -49,7 +42,7 @@ Examples:
   leasehold data list jobs/nightly
   leasehold data fence jobs/nightly --token \"$token\"
   leasehold data backup store.backup
-  leasehold data restore store.backup --config /etc/leasehold/store.toml
+  leasehold data restore store.backup                 # into an empty store
   leasehold data adopt prod-7f3c9a12e04b55d1          # binds an unbound store
   leasehold data prune orders/                        # regularly, with one resource per order
   leasehold data reset-mark jobs/nightly              # after a forged token
@@ -71,8 +64,7 @@ pub(crate) struct DataArgs {
 }
 
 impl DataArgs {
-    /// Whether this is `data restore`, which calls only the cluster, because its store is not
-    /// running yet.
+    /// Whether this is `data restore`, which calls the cluster and the store.
     pub(crate) fn is_restore(&self) -> bool {
         matches!(self.verb, DataCommand::Restore { .. })
     }
@@ -96,35 +88,33 @@ enum DataCommand {
     Fence(FenceArgs),
     /// Back up all values of a running store
     ///
-    /// The transfer has no overall time limit. It fails if the store sends nothing for --timeout.
-    /// Text: a summary of the backup. JSON: keys, highest_token, cluster_id
+    /// The transfer has no overall time limit. It fails if the store sends nothing for --timeout. The
+    /// store's file grows while the backup runs, so the store cancels a backup that uses half of its
+    /// free disk space. JSON: cluster_id, time, keys, resources, bytes, highest_token
     #[command(after_long_help = "\
 Examples:
   leasehold data backup store.backup
   leasehold data backup /var/backups/leasehold --keep 30
   leasehold data backup - | gzip > store.backup.gz")]
     Backup(TargetArgs),
-    /// Create a new store from a backup. Run this where the store will run, before it is started
+    /// Restore a backup into a running, empty store, and bind it to the cluster in --endpoints
     ///
-    /// Pass the new store's config. Its data directory must not contain a bound store. Writes after
-    /// the backup are lost. So the new store refuses all tokens that were issued before now,
-    /// including those of current holders. Stop the old store first, because it could accept newer
-    /// tokens. JSON: keys
+    /// The store can be embedded or in PostgreSQL, but must have no values and no high-water marks.
+    /// Writes after the backup are lost. So the store refuses all tokens that were issued before the
+    /// end of the restore, including those of current holders. Stop the old store first, because it
+    /// could accept newer tokens.
+    ///
+    /// The store is unbound until it has the whole backup. If the command fails or is interrupted,
+    /// run it again: it discards the unfinished restore. JSON: keys, cluster_id, backup_cluster_id,
+    /// floor
     #[command(after_long_help = "\
 Examples:
-  leasehold data restore store.backup --config /etc/leasehold/store.toml
-  gunzip < store.backup.gz | leasehold data restore - --config /etc/leasehold/store.toml")]
+  leasehold data restore store.backup
+  gunzip < store.backup.gz | leasehold data restore -")]
     Restore {
         /// A file written by `data backup`, or "-" for stdin. The restore fails if stdin stalls for
         /// 30 times --timeout
         file: PathBuf,
-        #[command(flatten)]
-        config: ConfigArgs,
-        /// The smallest token that the store accepts. It must be above all tokens that the cluster
-        /// has issued, also after the backup. If given, the store is bound to --cluster-id or the
-        /// cluster of the backup [default: the next token of the cluster in --endpoints]
-        #[arg(long, value_name = "TOKEN")]
-        floor: Option<u64>,
         #[command(flatten)]
         confirmation: Mistyped,
     },
@@ -209,17 +199,9 @@ pub(crate) async fn run(common: &Common, args: &DataArgs) -> Result<Exit, Failur
         DataCommand::Fence(fence) => store.fence(fence).await,
         DataCommand::Get(get) => store.get(get).await,
         DataCommand::List(list) => store.list(list).await,
-        DataCommand::Backup(target) => back_up(common, target).await,
-        DataCommand::Restore { file, config, floor, confirmation } => {
-            let keys = restore(common, config, file, *floor, confirmation.mistyped).await?;
-            common.output.show(&RestoreSummary { keys })?;
-            if let Some(floor) = floor {
-                say(&format!(
-                    "leasehold: the floor {floor} was not checked against the cluster. If the \
-                     cluster has issued that token, stale writes are accepted: restore again \
-                     without --floor. Otherwise:"
-                ));
-            }
+        DataCommand::Backup(target) => backup::back_up(common, target).await,
+        DataCommand::Restore { file, confirmation } => {
+            common.output.show(&backup::restore(common, file, confirmation.mistyped).await?)?;
             say(HOLDERS_ARE_REFUSED);
             Ok(Exit::Done)
         }
@@ -274,52 +256,6 @@ pub(crate) async fn run(common: &Common, args: &DataArgs) -> Result<Exit, Failur
     }
 }
 
-async fn back_up(common: &Common, target: &TargetArgs) -> Result<Exit, Failure> {
-    let kind =
-        BackupKind { name: "store", is_binary: true, is_backup: |it| it.starts_with(BACKUP_HEAD) };
-    let (admin, store) = (common.admin(), common.store_client("")?);
-    let write = async |output: &mut Output| {
-        admin.check_cluster_of(&store).await?;
-        check_one_database(&store).await?;
-        let address = address_of_store(&store).await?;
-        // From here on, suppress outage hints: the transfer has its own timeout, and may be long.
-        common.is_under_way.store(true, Ordering::Relaxed);
-        // The file header is written with the first part, so that a refused backup prints nothing.
-        let mut head = BACKUP_HEAD;
-        let end = admin.back_up_store(address.as_str(), async |part| {
-            output.write([std::mem::take(&mut head), &encode_backup_part(part)].concat()).await
-        });
-        let StoreStatus { keys, highest_token, cluster_id, .. } = end.await?;
-        Ok(BackupSummary { keys, highest_token, cluster_id })
-    };
-    target.save(common, &kind, write, admin.record_backup(Some(&store))).await
-}
-
-/// Creates a store from a backup, while no store runs in its data directory. Returns the number of
-/// keys. Without a floor, asks the lease cluster for its next token.
-async fn restore(
-    common: &Common,
-    config: &ConfigArgs,
-    file: &Path,
-    floor: Option<u64>,
-    lowers_mistyped: bool,
-) -> Result<u64, Failure> {
-    let config = config.load(Config::load)?;
-    let mut input = Input::open(file, common.timeout)?;
-    let (floor, cluster_id) = match floor {
-        Some(floor) => {
-            (floor, ClusterId::parse_optional(&common.cluster_id)?.or(config.cluster_id.clone()))
-        }
-        None => {
-            let cluster = common.cluster_admin()?.backup().await?;
-            (cluster.next_token, Some(ClusterId::new(&cluster.cluster_id)?))
-        }
-    };
-    let (floor, cluster_id) = (connect::token(floor)?, cluster_id.as_ref());
-    let options = RestoreOptions { floor, cluster_id, lowers_mistyped };
-    leasehold_store::restore(&config, &mut input, options).map_err(Failure::from_error)
-}
-
 /// The SQL script that installs the fencing functions in PostgreSQL.
 const SQL: &[u8] = include_bytes!("../../../../fence/postgresql.sql");
 
@@ -361,30 +297,6 @@ fn install_sql(common: &Common, url: &str) -> Result<(), Failure> {
     match ended.status.success() {
         true => Ok(()),
         false => Err(Failure::other("psql has failed, and nothing was changed")),
-    }
-}
-
-#[derive(Debug, Serialize)]
-struct BackupSummary {
-    keys: u64,
-    highest_token: u64,
-    cluster_id: String,
-}
-
-impl Show for BackupSummary {
-    fn text(&self) -> String {
-        format!("{} keys, highest token {}", self.keys, self.highest_token)
-    }
-}
-
-#[derive(Debug, Serialize)]
-struct RestoreSummary {
-    keys: u64,
-}
-
-impl Show for RestoreSummary {
-    fn text(&self) -> String {
-        format!("{} keys; the store can be started now", self.keys)
     }
 }
 

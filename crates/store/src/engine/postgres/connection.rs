@@ -149,7 +149,8 @@ statements! {
               cluster_id is not null and not exists (
                 select from leasehold.binding b where b.tables = l.tables and b.written_by = b.xmin
                 and (b.timeline is null or l.timeline in (0, b.timeline))) as is_restored,
-              resets, first_revision, (select last_value from leasehold.floor) as floor,
+              resets, first_revision, restore_id, restore_sequence,
+              (select last_value from leasehold.floor) as floor,
               (select max(floor) from leasehold.prefix_floor) as highest_prefix_floor,
               current_setting('default_transaction_read_only')::bool as is_read_only,
               current_setting('synchronous_standby_names') as standbys
@@ -204,7 +205,7 @@ statements! {
            order by v.key";
     /// Changes the cluster from $2 to $1. With $3, the stored cluster does not count.
     set_cluster: "update leasehold.store set cluster_id = $1
-                  where $3 or cluster_id is not distinct from $2";
+                  where ($3 or cluster_id is not distinct from $2) and restore_sequence = 0";
     /// Records the location of the tables, and with $1 also the timeline.
     bind: "with old as (delete from leasehold.binding)
            insert into leasehold.binding
@@ -259,6 +260,35 @@ statements! {
                    update leasehold.store set first_revision =
                      greatest(first_revision, (select max(revision) from deleted))
                    returning (select count(*) from deleted)";
+    /// Whether there are any high-water marks or values.
+    has_rows: "select exists (select from leasehold.mark) or exists (select from leasehold.value)";
+    set_restore: "update leasehold.store
+                  set cluster_id = $1, restore_id = $2, restore_sequence = $3, first_revision = $4
+                  returning setval('leasehold.last_prune', pg_current_xact_id()::text::int8)";
+    /// Stores the values of a backup, and raises the high-water marks to their tokens.
+    restore: "with part as (
+                select * from unnest($1::text[], $2::text[], $3::int8[], $4::int8[], $5::bytea[])
+                  as p(resource, key, version, token, bytes)),
+              marks as (
+                insert into leasehold.mark as m (resource, token, revision)
+                select resource, max(token), max(version) from part group by resource
+                on conflict (resource) do update
+                set token = greatest(m.token, excluded.token),
+                    revision = greatest(m.revision, excluded.revision))
+              insert into leasehold.value select * from part on conflict do nothing";
+    discard_values: "delete from leasehold.value where ctid = any(array(
+                       select ctid from leasehold.value order by resource, key limit $1))";
+    /// Deletes up to $1 high-water marks of an unfinished restore, and returns their count. `fence`
+    /// works during a restore. So its own marks stay, which have no revision. It may also have
+    /// relied on a restored mark, so the floor rises to the deleted tokens.
+    discard_marks: "with deleted as (
+                      delete from leasehold.mark where ctid = any(array(
+                        select ctid from leasehold.mark where revision > 0
+                        order by resource limit $1))
+                      returning token)
+                    select count(*), setval('leasehold.floor',
+                      greatest(max(token), (select last_value from leasehold.floor)))
+                    from deleted";
     /// Keeps the invariant that no value has a larger token than its resource's high-water mark.
     lower_tokens: "update leasehold.value set token = $2 where resource = $1 and token > $2";
     /// `writers` lists the transactions that lock or change high-water marks. The next statement

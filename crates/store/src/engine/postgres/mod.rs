@@ -16,6 +16,7 @@ mod connection;
 mod connector;
 mod error;
 mod identity;
+mod restore;
 mod rows;
 mod servers;
 mod tls;
@@ -38,10 +39,11 @@ use tracing::warn;
 use crate::engine::health::Health;
 use crate::engine::queue::{self, PendingOutcome, StreamState};
 use crate::engine::{AnyError, Backup, Counters, Engine, Lookup, PostgresConfig};
-use crate::rules::{Page, Query, Request, WriteResult, check_cluster};
+use crate::rules::{Page, Query, Request, RestoreProgress, WriteResult, check_cluster};
 use connection::{Connection, number};
 use connector::Connector;
 use error::TransactionError;
+use restore::restore;
 use rows::{WHOLE_PAGE, read_metadata, read_page};
 use transaction::{
     BACKOFF, StepResult, TRIES_MAX, WAIT_AFTER, busy, follow_single, prune, transact, wait_for_mark,
@@ -74,8 +76,9 @@ struct Postgres {
     sizes: Arc<tokio::sync::Mutex<Option<Sizes>>>,
 }
 
-/// The result of the `sizes` statement, with the time and the number of resets when it ran.
-type Sizes = (Instant, u64, [u64; 4]);
+/// The result of the `sizes` statement, with the time, the number of resets and the newest
+/// restore when it ran.
+type Sizes = (Instant, (u64, RestoreProgress), [u64; 4]);
 
 /// Checks the `[postgres]` section, without a connection.
 pub(crate) fn check(config: &PostgresConfig) -> Result<(), BadField> {
@@ -122,6 +125,10 @@ impl Engine for Postgres {
             let pruned = pruned.map_err(Fault::from)??;
             result.get_or_init(|| pruned);
             return Ok(WriteResult::NONE);
+        }
+        if let Request::Restore(step) = request {
+            let done = self.run(source, true, |it| async move { restore(&it, &step).await }).await;
+            return Ok(done.map_err(Fault::from)??);
         }
         self.queue.call(source, request)?.outcome().await
     }
@@ -178,9 +185,9 @@ impl Engine for Postgres {
             let [revision, resources, highest_token, keys] = match *sizes {
                 // A reset or a restore invalidates the cache, because it can lower the highest
                 // token.
-                Some((at, resets, it))
+                Some((at, changes, it))
                     if at.elapsed() < SIZES_CACHE_TTL
-                        && resets == state.resets
+                        && changes == (state.resets, state.restore)
                         && state.cluster_id.is_some() =>
                 {
                     it
@@ -188,7 +195,7 @@ impl Engine for Postgres {
                 _ => {
                     let row = connection.read(client.query_one(&sql.sizes, &[])).await?;
                     let found = [0, 1, 2, 3].map(|column: usize| number(&row, column));
-                    sizes.insert((Instant::now(), state.resets, found)).2
+                    sizes.insert((Instant::now(), (state.resets, state.restore), found)).2
                 }
             };
             Ok(Counters {
@@ -202,6 +209,7 @@ impl Engine for Postgres {
                 mark_resets: state.resets,
                 store_id,
                 commits: 0,
+                restore: state.restore,
             })
         });
         Ok(counters.await?)

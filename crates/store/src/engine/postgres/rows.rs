@@ -12,7 +12,7 @@ use super::connection::{Session, number, signed};
 use crate::engine::group::{Base, Group};
 use crate::fault::StorageFault;
 use crate::rules::mutations::ValueStat;
-use crate::rules::{Entry, Metadata, Page, Query, Record};
+use crate::rules::{Entry, Metadata, Page, Query, Record, RestoreProgress};
 
 /// Reads the result of the `state` statement. A restored store is unbound, because it may have lost
 /// high-water marks.
@@ -27,6 +27,10 @@ pub(super) fn read_metadata(state: &Row) -> Result<Metadata, StorageFault> {
         floor: Floor::new(number(state, "floor")),
         highest_prefix_floor: Floor::new(number(state, "highest_prefix_floor")),
         resets: number(state, "resets"),
+        restore: RestoreProgress {
+            id: state.get::<_, i64>("restore_id").cast_unsigned(),
+            sequence: number(state, "restore_sequence"),
+        },
     })
 }
 
@@ -132,7 +136,7 @@ pub(super) struct Columns<'a> {
 /// Resources, tokens, sequences, revisions and responses.
 type Marks<'a> = (Vec<&'a str>, Vec<i64>, Vec<i64>, Vec<i64>, Vec<Vec<u8>>);
 /// Resources, keys, versions, tokens and bytes.
-type Values<'a> = (Vec<&'a str>, Vec<&'a str>, Vec<i64>, Vec<i64>, Vec<&'a [u8]>);
+pub(super) type Values<'a> = (Vec<&'a str>, Vec<&'a str>, Vec<i64>, Vec<i64>, Vec<&'a [u8]>);
 
 impl<'a> Columns<'a> {
     pub(super) fn of(group: &'a Group<LockedRows>) -> Self {

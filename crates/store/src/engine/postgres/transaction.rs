@@ -326,7 +326,7 @@ pub(super) async fn follow_single(session: &Session) -> Result<(), TransactionEr
 }
 
 /// Writes the rows, reads the pages, and commits.
-async fn commit(
+pub(super) async fn commit(
     session: &Session,
     columns: &Columns<'_>,
     queries: &[&Query],

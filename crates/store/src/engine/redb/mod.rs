@@ -3,10 +3,12 @@
 //! * `writer` is the one thread that changes the database, through `storage` and `transaction`.
 //! * `wal` makes small commits durable, until the next checkpoint of redb.
 //! * Reads run in parallel on blocking threads, each on its own `snapshot`.
-//! * `tables`, `commit_marker` and `directory` define the files. `open`, `verify` and `restore`
-//!   check and create them.
+//! * `tables`, `commit_marker` and `directory` define the files. `open` and `verify` create and
+//!   check them.
 //! * `reserve` keeps disk space, so that a full disk makes writes fail but does not stop the store.
+//!   `backups` keeps a slow backup from filling the disk.
 
+mod backups;
 pub(crate) mod commit_marker;
 pub(crate) mod database_file;
 pub(crate) mod directory;
@@ -14,7 +16,7 @@ pub(crate) mod open;
 pub(crate) mod open_error;
 mod prune;
 mod reserve;
-pub(crate) mod restore;
+mod restore;
 pub(crate) mod snapshot;
 pub(crate) mod storage;
 pub(crate) mod tables;
@@ -31,7 +33,7 @@ use leasehold_api::Problem;
 use leasehold_disk::Location;
 use leasehold_limits::table::{STORE_READS_WAITING, STORE_RESOURCES};
 use leasehold_limits::{FairSemaphore, Limit};
-use leasehold_types::{ClusterId, Fault, Source};
+use leasehold_types::{ClusterId, Fault, Source, StoreRefusal};
 use parking_lot::RwLock;
 use redb::Database;
 
@@ -41,6 +43,7 @@ use crate::engine::{Backup, Counters, Engine, Lookup};
 use crate::execution::Execution;
 use crate::fault::StorageFault;
 use crate::rules::{Query, Request, WriteResult};
+use backups::Backups;
 use reserve::Reserve;
 use snapshot::Snapshot;
 use storage::{Storage, check_location};
@@ -55,6 +58,7 @@ pub(crate) struct Redb {
     store_id: u64,
     resources_max: usize,
     reserve: Arc<Reserve>,
+    backups: Arc<Backups>,
     queue: queue::Sender,
     reader: Arc<Reader>,
 }
@@ -68,7 +72,7 @@ impl Redb {
         execution: &Execution,
     ) -> std::io::Result<Self> {
         let (store_id, resources_max) = (storage.store_id, storage.creators.resources_max);
-        let reserve = storage.reserve.clone();
+        let (reserve, backups) = (storage.reserve.clone(), storage.backups.clone());
         reserve.set_may_wait(matches!(execution, Execution::Threads));
         let reader = Arc::new(Reader {
             database: Arc::downgrade(&storage.database),
@@ -79,7 +83,7 @@ impl Redb {
         });
         let (queue, jobs) = queue::channel(queue_max, health);
         Writer { storage, queue: jobs }.start(execution)?;
-        Ok(Self { store_id, resources_max, reserve, queue, reader })
+        Ok(Self { store_id, resources_max, reserve, backups, queue, reader })
     }
 }
 
@@ -133,20 +137,24 @@ impl Engine for Redb {
     }
 
     async fn backup(&self, source: Source) -> Result<Option<Backup>, Fault> {
-        let snapshot = Arc::new(self.reader.run(source, Snapshot::take).await?);
-        let reader = self.reader.clone();
-        // The state is the resource and key after which the next part begins; `None` at the end.
-        let parts = try_unfold(Some((String::new(), String::new())), move |after| {
+        let (backups, reader) = (self.backups.clone(), self.reader.clone());
+        let begin = reader.run(source, move |database| {
+            let snapshot = Snapshot::take(database)?;
+            Ok((snapshot.counters()?, backups.begin(snapshot)))
+        });
+        let (counters, snapshot) = begin.await?;
+        // The state is the resource and key after which the next part begins.
+        let parts = try_unfold((String::new(), String::new()), move |after| {
             let (reader, snapshot) = (reader.clone(), snapshot.clone());
             async move {
-                let Some(after) = after else { return Ok(None) };
-                let part = reader.run(source, move |_| snapshot.part(&after)).await?;
-                let last =
-                    part.entries.last().map(|(of, _, entry)| (of.clone(), entry.key.clone()));
-                Ok(Some((part, last)))
+                let read =
+                    move |_: &_| snapshot.lock().as_ref().map(|it| it.part(&after)).transpose();
+                let part = reader.run(source, read).await?.ok_or(StoreRefusal::BackupCancelled)?;
+                let last = part.last().map(|it| (it.resource.clone(), it.entry.key.clone()));
+                Ok(last.map(|last| (part, last)))
             }
         });
-        Ok(Some(parts.boxed()))
+        Ok(Some(Backup { counters, parts: parts.boxed() }))
     }
 
     async fn stop(&self) {

@@ -13,6 +13,7 @@ use redb::backends::FileBackend;
 use redb::{Database, ReadableDatabase};
 use tracing::warn;
 
+use super::backups::Backups;
 use super::commit_marker::{CommitMarker, LastCommit};
 use super::database_file::DatabaseFile;
 use super::directory;
@@ -38,11 +39,7 @@ pub(crate) struct Options {
 
 impl Options {
     /// Refuses a database that belongs to a cluster other than the configured one.
-    pub(super) fn check_cluster(
-        &self,
-        path: &Path,
-        pinned: Option<ClusterId>,
-    ) -> Result<(), OpenError> {
+    fn check_cluster(&self, path: &Path, pinned: Option<ClusterId>) -> Result<(), OpenError> {
         match (self.cluster_id.clone(), pinned) {
             (Some(configured), Some(pinned)) if configured != pinned => {
                 Err(OpenError::WrongCluster { path: path.to_owned(), configured, pinned })
@@ -59,7 +56,7 @@ pub(crate) fn open_directory(dir: &Path, options: &Options) -> Result<Storage, O
     let reserve = Arc::new(Reserve::open(dir).map_err(at_directory)?);
     if !path.try_exists().map_err(at_directory)? {
         check_last_commit(&path, None, 0, last)?;
-        finish_database(dir, begin_database(dir)?)?;
+        create_database(dir)?;
     }
     let mut storage = prepare(open_file(&path, reserve)?, &path, options, last)?;
     // Reserves disk space now, so that the first write need not wait for it. On a full disk the
@@ -85,7 +82,7 @@ pub(crate) fn open_backend(
 
 /// Creates the directory if it is missing, and opens the commit marker. The marker's lock excludes
 /// other processes.
-pub(super) fn lock_directory(dir: &Path) -> Result<(CommitMarker, LastCommit), OpenError> {
+fn lock_directory(dir: &Path) -> Result<(CommitMarker, LastCommit), OpenError> {
     let opened =
         make_directory(dir).and_then(|()| CommitMarker::open(&directory::commit_marker(dir)));
     opened.map_err(|source| match source.kind() {
@@ -94,20 +91,15 @@ pub(super) fn lock_directory(dir: &Path) -> Result<(CommitMarker, LastCommit), O
     })
 }
 
-/// Creates an empty database under a temporary name, and replaces any earlier unfinished one. Under
-/// the final name, a power cut could leave a partial file, which redb cannot open.
-pub(super) fn begin_database(dir: &Path) -> Result<Database, OpenError> {
+/// Creates an empty database under a temporary name, and then renames it. Under the final name, a
+/// power cut could leave a partial file, which redb cannot open.
+fn create_database(dir: &Path) -> Result<(), OpenError> {
     let unfinished = directory::unfinished(dir);
     let file = directory::discard_unfinished(dir).and_then(|()| open_private(&unfinished));
-    FileBackend::new(file.map_err(OpenError::directory(dir))?)
+    let database = FileBackend::new(file.map_err(OpenError::directory(dir))?)
         .and_then(|file| Ok(DatabaseFile::on(file, Arc::default())?))
         .and_then(|file| builder(false).create_with_backend(file))
-        .map_err(OpenError::database(&unfinished))
-}
-
-/// Renames a complete database to its final path.
-pub(super) fn finish_database(dir: &Path, database: Database) -> Result<(), OpenError> {
-    let unfinished = directory::unfinished(dir);
+        .map_err(OpenError::database(&unfinished))?;
     database.close().map_err(OpenError::database(&unfinished))?;
     let renamed = fs::rename(&unfinished, directory::database(dir));
     renamed.and_then(|()| directory::sync(dir)).map_err(OpenError::directory(dir))
@@ -141,6 +133,7 @@ fn prepare(
         wal: Wal::new(&file, salt),
         location: file.location,
         may_shrink: true,
+        backups: Arc::new(Backups::new(file.reserve.clone())),
         store_id,
         commits,
         reserve: file.reserve,
@@ -161,7 +154,7 @@ fn first_transaction(
 ) -> Result<(Creators, Option<Usage>), StorageFault> {
     let txn = database.begin_write()?;
     let mut tables = Tables::open(&txn)?;
-    tables.set(numbers, None)?;
+    tables.set(numbers)?;
     txn.open_table(FLOORS)?;
     raise_floor(tables, options.floor)?;
     let usage = Usage::open(&txn, options.bytes_per_client_max)?;

@@ -10,7 +10,7 @@ use crate::engine::USE_DATABASE_TOOLS;
 use crate::fault::StorageFault;
 
 /// The advice for a damaged database. Only a backup helps, because the store has no replica.
-const ADVICE: &str = "move the files out of the data directory, and make a new store from a \
+const ADVICE: &str = "move the files out of the data directory, start the store, and restore a \
                       backup with `leasehold data restore`, which sets a new floor";
 
 /// Why a store cannot be opened, or did not pass [`crate::verify()`]. No stored data was changed.

@@ -125,11 +125,15 @@ impl Reserve {
 
     /// Fails if the last write found the disk full and there is still no space.
     pub(super) fn check_room(&self) -> Result<(), StoreRefusal> {
-        let has_room = |file| {
-            rustix::fs::fstatvfs(file).is_ok_and(|it| it.f_bavail * it.f_frsize >= bytes_needed(0))
-        };
-        let is_full = self.is_full.load(Ordering::Relaxed) && !self.file.iter().any(has_room);
+        let is_full =
+            self.is_full.load(Ordering::Relaxed) && self.free_bytes() < Some(bytes_needed(0));
         if is_full { Err(self.refusal(0)) } else { self.check() }
+    }
+
+    /// The free space of the disk. `None` if it is unknown.
+    pub(super) fn free_bytes(&self) -> Option<u64> {
+        let disk = rustix::fs::fstatvfs(self.file.as_ref()?).ok()?;
+        Some(disk.f_bavail * disk.f_frsize)
     }
 
     pub(super) fn refusal(&self, bytes: u64) -> StoreRefusal {

@@ -2,6 +2,7 @@
 
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
+use leasehold_api::BACKUP_ENTRIES_MAX;
 use leasehold_fence::Mark;
 use leasehold_types::{PAGE_BYTES_MAX, StoreRefusal, VALUE_BYTES_MAX};
 use redb::{Database, ReadOnlyTable, ReadTransaction, ReadableDatabase, ReadableTableMetadata};
@@ -10,9 +11,9 @@ use super::tables::{
     FLOORS, MARKS, MarkRow, NAMES, NUMBERS, PIECES, VALUES, ValueKey, ValueRow, number,
     read_metadata, read_number, read_prefix_floor, read_record,
 };
-use crate::engine::{BackupPart, Counters, Lookup};
+use crate::engine::{Counters, Lookup};
 use crate::fault::StorageFault;
-use crate::rules::{Decision, Effect, Entry, Page, Query, check_cluster, decide};
+use crate::rules::{BackupEntry, Decision, Effect, Entry, Page, Query, check_cluster, decide};
 
 /// The size at which a part of a backup ends.
 const PART_BYTES: usize = 1 << 20;
@@ -88,21 +89,21 @@ impl Snapshot {
         Ok(page)
     }
 
-    /// The part of a backup that begins after this resource and key.
-    pub(super) fn part(&self, after: &(String, String)) -> Result<BackupPart, StorageFault> {
+    /// The part of a backup that begins after this resource and key. Empty at the end.
+    pub(super) fn part(&self, after: &(String, String)) -> Result<Vec<BackupEntry>, StorageFault> {
         let (mut entries, mut bytes) = (Vec::new(), 0);
         for row in self.values.range((Excluded((&*after.0, &*after.1)), Unbounded))? {
             let row = row?;
             let ((resource, key), value) = (row.0.value(), row.1.value());
             bytes += resource.len() + key.len() + value.2 as usize + value.3.len() + ROW_BYTES;
             let creator = read_record(&self.marks, resource)?.creator;
-            entries.push((resource.to_owned(), creator, self.entry(resource, key, value)?));
-            if bytes > PART_BYTES {
+            let entry = self.entry(resource, key, value)?;
+            entries.push(BackupEntry { resource: resource.to_owned(), creator, entry });
+            if bytes > PART_BYTES || entries.len() == BACKUP_ENTRIES_MAX {
                 break;
             }
         }
-        let end = entries.is_empty().then(|| self.counters()).transpose()?;
-        Ok(BackupPart { entries, end })
+        Ok(entries)
     }
 
     pub(crate) fn counters(&self) -> Result<Counters, StorageFault> {
@@ -118,6 +119,7 @@ impl Snapshot {
             mark_resets: metadata.resets,
             store_id: read_number(&self.numbers, number::STORE_ID)?,
             commits: read_number(&self.numbers, number::COMMITS)?,
+            restore: metadata.restore,
         })
     }
 

@@ -8,6 +8,7 @@ use parking_lot::RwLock;
 use redb::{CompactionError, Database, Durability, WriteTransaction};
 use tracing::{info, warn};
 
+use super::backups::Backups;
 use super::commit_marker::CommitMarker;
 use super::database_file::reading;
 use super::reserve::Reserve;
@@ -22,8 +23,9 @@ pub(crate) struct Storage {
     pub(crate) database: Arc<RwLock<Database>>,
     /// `None` for a database that is not a file.
     pub(super) location: Option<Location>,
-    /// Whether data may have been deleted since the last compaction.
+    /// Whether data may have been deleted since the last compaction, or a backup has grown the file.
     pub(super) may_shrink: bool,
+    pub(super) backups: Arc<Backups>,
     pub(crate) store_id: u64,
     pub(crate) commits: u64,
     pub(crate) reserve: Arc<Reserve>,
@@ -63,6 +65,7 @@ impl Storage {
                     None => checkpoint(txn).map(|()| self.wal.clear())?,
                 }
                 self.commits = commits;
+                self.may_shrink |= self.backups.limit();
                 if let Some(marker) = &mut self.marker {
                     self.reserve.write(|| marker.record(self.store_id, commits))?;
                 }
@@ -72,10 +75,11 @@ impl Storage {
         Ok(filled)
     }
 
-    /// Returns the space of deleted data to the file system. Reads wait meanwhile. Does nothing
-    /// while a backup runs.
+    /// Returns the space of deleted data to the file system. Reads wait meanwhile, and
+    /// backups are cancelled.
     pub(super) fn compact(&mut self) -> Result<(), StorageFault> {
         let mut database = self.database.write();
+        self.backups.cancel_all();
         checkpoint(database.begin_write()?)?;
         self.wal.clear();
         info!("the disk is full: compacting the database, while requests wait");

@@ -26,7 +26,7 @@ use redb::{Range, ReadableTable, Table, TableDefinition, WriteTransaction};
 use crate::engine::group::{Base, Value};
 use crate::fault::StorageFault;
 use crate::rules::mutations::ValueStat;
-use crate::rules::{Metadata, Record};
+use crate::rules::{Metadata, Record, RestoreProgress};
 
 /// The version of this layout. The store refuses to open a database with a later version.
 pub(crate) const FORMAT: u64 = 5;
@@ -73,6 +73,10 @@ pub(crate) mod number {
     pub(crate) const MARK_RESETS: &str = "mark_resets";
     /// The highest value in `floors`.
     pub(crate) const HIGHEST_PREFIX_FLOOR: &str = "highest_prefix_floor";
+    /// The id of the newest restore.
+    pub(crate) const RESTORE_ID: &str = "restore_id";
+    /// The sequence of that restore's last step, while it is unfinished.
+    pub(crate) const RESTORE_SEQUENCE: &str = "restore_sequence";
 }
 
 /// Keys of the `names` table.
@@ -134,17 +138,10 @@ impl<'txn> Tables<'txn> {
         Ok(())
     }
 
-    /// Stores the format, these numbers and, if there is one, the cluster id.
-    pub(super) fn set(
-        &mut self,
-        numbers: &[(&str, u64)],
-        cluster_id: Option<&ClusterId>,
-    ) -> Result<(), StorageFault> {
+    /// Stores the format and these numbers.
+    pub(super) fn set(&mut self, numbers: &[(&str, u64)]) -> Result<(), StorageFault> {
         for (name, value) in numbers.iter().chain(&[(number::FORMAT, FORMAT)]) {
             self.numbers.insert(name, value)?;
-        }
-        if let Some(id) = cluster_id {
-            self.names.insert(name::CLUSTER_ID, id.as_str())?;
         }
         Ok(())
     }
@@ -198,6 +195,10 @@ pub(super) fn read_metadata(
 ) -> Result<Metadata, StorageFault> {
     let cluster_id = names.get(name::CLUSTER_ID)?.map(|id| ClusterId::new(id.value()));
     Ok(Metadata {
+        restore: RestoreProgress {
+            id: read_number(numbers, number::RESTORE_ID)?,
+            sequence: read_number(numbers, number::RESTORE_SEQUENCE)?,
+        },
         cluster_id: cluster_id.transpose().map_err(|bad| StorageFault::Damaged(bad.to_string()))?,
         first_revision: read_number(numbers, number::FIRST_REVISION)?,
         resources: marks.len()?,

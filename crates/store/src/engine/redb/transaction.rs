@@ -5,6 +5,7 @@ use redb::{ReadableTable, Table, Value as _, WriteTransaction};
 
 use super::prune::{lower_prefix_floors, prune};
 use super::reserve::Reserve;
+use super::restore::restore;
 use super::tables::{
     MarkRow, OWNERS, OwnerRow, Tables, ValueKey, ValueRow, decode_record, name, number,
     read_metadata, read_number, rows_of,
@@ -35,8 +36,8 @@ pub(crate) struct Transaction<'txn> {
     /// need as much or more are refused without another attempt.
     no_room_for: u64,
     needs_checkpoint: bool,
-    /// Whether a prune has changed a table. These changes bypass the group's buffer.
-    has_pruned: bool,
+    /// Whether a prune or a restore has changed a table. These changes bypass the group's buffer.
+    has_changed_tables: bool,
     /// Whether a request has deleted values or high-water marks.
     pub(super) has_deleted: bool,
     /// Whether a request was admitted although the disk is full. It must be the transaction's last
@@ -63,7 +64,7 @@ impl<'txn> Transaction<'txn> {
             reserve,
             no_room_for: u64::MAX,
             needs_checkpoint: false,
-            has_pruned: false,
+            has_changed_tables: false,
             has_deleted: false,
             is_full: false,
             creators,
@@ -92,7 +93,9 @@ impl<'txn> Transaction<'txn> {
         if is_new && let Err(refusal) = self.creators.check(caller, resources) {
             return Ok(Err(refusal));
         }
-        let bytes = self.group.bytes + self.group.growth(&effect);
+        let restored_bytes =
+            if let Request::Restore(_) = request { request.bytes() as u64 } else { 0 };
+        let bytes = self.group.bytes + self.group.growth(&effect) + restored_bytes;
         if bytes >= self.no_room_for || !self.reserve.hold(bytes) {
             self.no_room_for = self.no_room_for.min(bytes);
             let keys = request.mutations().len();
@@ -114,16 +117,22 @@ impl<'txn> Transaction<'txn> {
         let outcome = self.group.apply(request, effect);
         if let Request::Prune(step, result) = request {
             let (pruned, has_changed) = prune(&mut self.group, self.creators, step)?;
-            self.has_pruned |= has_changed;
+            self.has_changed_tables |= has_changed;
             self.has_deleted |= pruned.deleted > 0;
             result.get_or_init(|| pruned);
         }
         if let Request::LowerFloor(lower) = request {
             lower_prefix_floors(&mut self.group, lower)?;
         }
+        if let Request::Restore(request) = request {
+            self.has_deleted |= restore(&mut self.group, self.creators, &request.step)?;
+            self.has_changed_tables = true;
+            self.group.bytes += restored_bytes;
+        }
         self.has_deleted |= request.mutations().iter().any(|it| it.kind == MutationKind::Delete);
-        self.needs_checkpoint |=
-            self.is_full || self.has_pruned || request.mutations().len() > LOGGED_MUTATIONS_MAX;
+        self.needs_checkpoint |= self.is_full
+            || self.has_changed_tables
+            || request.mutations().len() > LOGGED_MUTATIONS_MAX;
         Ok(outcome)
     }
 
@@ -158,7 +167,7 @@ impl<'txn> Transaction<'txn> {
     /// Writes all changes to the tables. Returns the number of the new commit, or `None` if nothing
     /// changed.
     pub(super) fn finish(self) -> Result<Option<u64>, StorageFault> {
-        write(self.group, self.has_pruned)
+        write(self.group, self.has_changed_tables)
     }
 }
 
@@ -184,7 +193,7 @@ pub(super) fn replay(txn: &WriteTransaction, rows: &[u8]) -> Result<(), StorageF
     write(group, false).map(drop)
 }
 
-fn write(group: Group<Tables<'_>>, has_pruned: bool) -> Result<Option<u64>, StorageFault> {
+fn write(group: Group<Tables<'_>>, has_changed_tables: bool) -> Result<Option<u64>, StorageFault> {
     let Group { mut base, before, metadata, records, values: changes, resets, writes, .. } = group;
     for (resource, token) in &resets {
         lower_tokens(&mut base.values, resource, *token)?;
@@ -195,14 +204,17 @@ fn write(group: Group<Tables<'_>>, has_pruned: bool) -> Result<Option<u64>, Stor
         }
     }
     let Tables { mut numbers, mut names, mut marks, .. } = base;
-    if metadata != before || has_pruned {
+    if metadata != before || has_changed_tables {
         numbers.insert(number::FIRST_REVISION, metadata.first_revision)?;
         numbers.insert(number::HIGHEST_PREFIX_FLOOR, metadata.highest_prefix_floor.get())?;
         numbers.insert(number::FLOOR, metadata.floor.get())?;
         numbers.insert(number::MARK_RESETS, metadata.resets)?;
-        if let Some(id) = metadata.cluster_id {
-            names.insert(name::CLUSTER_ID, id.as_str())?;
-        }
+        numbers.insert(number::RESTORE_ID, metadata.restore.id)?;
+        numbers.insert(number::RESTORE_SEQUENCE, metadata.restore.sequence)?;
+        match metadata.cluster_id {
+            Some(id) => names.insert(name::CLUSTER_ID, id.as_str())?,
+            None => names.remove(name::CLUSTER_ID)?,
+        };
     } else if records.is_empty() {
         return Ok(None);
     }

@@ -1,0 +1,30 @@
+//! What the backups of a cluster and of a store have in common.
+
+use std::io::Read;
+
+use crate::output::Show;
+
+/// How many bytes of a file are read to recognise a backup. A whole cluster backup fits within this
+/// size.
+pub(super) const START_BYTES: u64 = 1 << 20;
+
+/// A kind of backup. A value describes one file.
+pub(crate) trait Backup: Show + Sized + Send + 'static {
+    /// "cluster" or "store".
+    const KIND: &'static str;
+    const IS_BINARY: bool;
+
+    /// Recognises a backup of this kind by its first bytes. It may be damaged.
+    fn is_backup(start: &[u8]) -> bool;
+
+    /// The cluster id in the first bytes of a backup. `None` if they are damaged.
+    fn cluster_of(start: &[u8]) -> Option<String>;
+
+    /// Reads and checks a whole backup. The error says what is wrong with it.
+    fn verify(file: impl Read) -> Result<Self, String>;
+
+    fn cluster_id(&self) -> &str;
+
+    /// Identifies the cluster or the store that the backup is from.
+    fn source(&self) -> String;
+}

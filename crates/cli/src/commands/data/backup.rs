@@ -1,0 +1,92 @@
+//! `leasehold data backup` and `leasehold data restore`.
+
+use std::fmt::Display;
+use std::fs::File;
+use std::path::Path;
+use std::sync::atomic::Ordering;
+
+use leasehold_admin::RestoredStore;
+use leasehold_client::internal::{address_of_store, check_one_database};
+use tokio::sync::mpsc;
+
+use crate::backup::{
+    Backup, Input, Output, StoreBackup, StoreBackupReader, StoreBackupWriter, TargetArgs,
+};
+use crate::common::Common;
+use crate::exit::{Exit, Failure};
+use crate::outage::{diagnose_cluster, diagnose_store};
+use crate::output::Show;
+
+pub(super) async fn back_up(common: &Common, target: &TargetArgs) -> Result<Exit, Failure> {
+    let (admin, store) = (common.admin(), common.store_client("")?);
+    let write = async |output: &mut Output, time_ms| {
+        admin.check_cluster_of(&store).await?;
+        check_one_database(&store).await?;
+        let address = address_of_store(&store).await?;
+        // From here on, suppress outage hints: the transfer has its own timeout, and may be long.
+        common.is_under_way.store(true, Ordering::Relaxed);
+        let mut writer = StoreBackupWriter::new(time_ms);
+        admin
+            .back_up_store(address.as_str(), async |part| output.write(writer.encode(part)).await)
+            .await?;
+        Ok(writer.summary)
+    };
+    target.save(common, write, admin.record_backup(Some(&store))).await
+}
+
+pub(super) async fn restore(
+    common: &Common,
+    path: &Path,
+    is_mistyped: bool,
+) -> Result<RestoredStore, Failure> {
+    let (admin, store) = (common.cluster_admin()?, common.store_client("")?);
+    let bad = |why: &dyn Display| {
+        Failure::other(format!("cannot restore from {}: {why}", path.display()))
+    };
+    let input = Input::open(path, common.timeout)?;
+    // A damaged file must not leave an unfinished restore behind. A pipe cannot be read twice.
+    if !matches!(path.to_str(), Some("-" | "/dev/stdin")) && path.is_file() {
+        StoreBackup::verify(File::open(path).map_err(|why| bad(&why))?).map_err(|why| bad(&why))?;
+    }
+    let mut reader = StoreBackupReader::new(input).map_err(|why| bad(&why))?;
+    let backup = reader.status.clone().into();
+    diagnose_store(common, async { Ok(store.status().await.map(|_| Exit::Done)?) }).await?;
+    diagnose_cluster(common, async { Ok(admin.backup().await.map(|_| Exit::Done)?) }).await?;
+    let (sender, mut parts) = mpsc::channel(1);
+    std::thread::Builder::new().spawn(move || {
+        loop {
+            let part = reader.next();
+            let is_last = !matches!(part, Ok(Some(_)));
+            if sender.blocking_send(part).is_err() || is_last {
+                return;
+            }
+        }
+    })?;
+    let mut has_begun = false;
+    let next_part = async || {
+        has_begun = true;
+        let part = parts.recv().await.ok_or_else(|| bad(&"the thread that reads it has failed"))?;
+        part.map_err(|why| bad(&why))
+    };
+    let restored = admin.restore_store(&store, &backup, is_mistyped, next_part).await;
+    restored.map_err(|mut failure: Failure| {
+        if has_begun && failure.reason != "RESTORE_REPLACED" {
+            failure.message +=
+                ". If `leasehold status` shows an unfinished restore, run the restore again";
+        }
+        failure
+    })
+}
+
+impl Show for RestoredStore {
+    fn text(&self) -> String {
+        let Self { keys, cluster_id, backup_cluster_id, floor } = self;
+        let from = match backup_cluster_id == cluster_id {
+            true => String::new(),
+            false => format!(" from a backup of cluster {backup_cluster_id}"),
+        };
+        format!(
+            "restored {keys} keys{from}; the store is bound to cluster {cluster_id}, starting at token {floor}"
+        )
+    }
+}
