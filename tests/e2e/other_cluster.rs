@@ -42,7 +42,7 @@ fn assert_fails(output: &Output, code: i32, names: &[&str]) {
 }
 
 /// Each subcommand that calls the lease cluster, except those that create or adopt a cluster.
-const SUBCOMMANDS: [&str; 19] = [
+const SUBCOMMANDS: [&str; 20] = [
     "acquire r",
     "acquire r --wait forever",
     "lock r -- true",
@@ -58,6 +58,7 @@ const SUBCOMMANDS: [&str; 19] = [
     "status",
     "cluster set ttl_max 1h",
     "cluster transfer-leader",
+    "cluster shorten-grace-period 0s --holders-stopped",
     "cluster remove node-1",
     "cluster backup -",
     "data reset-mark r",
@@ -193,7 +194,7 @@ async fn a_cluster_in_its_grace_period_is_reported_as_unavailable() {
     for subcommand in ["status", "acquire r", "acquire r --wait 1s", "lock -E 0 r -- true"] {
         let output =
             run(&cluster, &format!("--endpoints {} {subcommand}", cluster.address(node))).await;
-        assert_fails(&output, 69, &["does not grant leases for another 3"]);
+        assert_fails(&output, 69, &["does not grant leases for another 3", "shorten-grace-period"]);
     }
     // A second restore must preserve the grace period of the first restore.
     let (address, backup) = (cluster.address(node), cluster.directory().join("backup"));

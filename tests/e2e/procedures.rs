@@ -111,6 +111,14 @@ const SCRIPTS: &[&[Step]] = &[
         Do(&[AcquireSlot]),
         Repair,
     ],
+    &[
+        Do(&[AcquireExclusive, Write]),
+        Run(EndGracePeriod, &[]),
+        Do(&[EmptyNode]),
+        Run(EndGracePeriod, &[]),
+        Repair,
+        Do(&[RestartNode, AcquireExclusive, Write, WriteLate]),
+    ],
 ];
 
 const REQUIRED_STATES: &[&str] = &[
@@ -139,6 +147,7 @@ const REQUIRED_STATES: &[&str] = &[
     "adopt refuses an unfinished restore",
     "init refuses an unfinished restore",
     "a cluster is restored",
+    "a long grace period is ended",
     "init binds with a grace period",
     "a repeated init binds the store",
     "a grant keeps init from binding",

@@ -1,12 +1,19 @@
-//! Tests that a restored cluster and its store keep their settings, tokens and floors.
+//! Tests that a restored cluster and its store keep their settings, tokens and floors, and tests of
+//! the grace period.
 
 use std::fs;
+use std::io::{BufRead, BufReader};
+use std::ops::RangeInclusive;
+use std::process::Stdio;
 
+use leasehold_api::pb::admin::v1::ShortenGracePeriodRequest;
+use leasehold_api::pb::admin::v1::admin_service_client::AdminServiceClient;
 use leasehold_api::pb::store::v1::StatusRequest;
+use leasehold_net::CLUSTER_ID_HEADER;
 use serde_json::{Value, json};
 
-use crate::harness::timing::status;
-use crate::harness::{Cluster, Options};
+use crate::harness::timing::{eventually, status};
+use crate::harness::{Cluster, Options, wait_for, wire};
 
 /// Every setting has a distinct, non-default value.
 const SETTINGS: &str = r#"[cluster]
@@ -140,4 +147,66 @@ async fn a_restore_keeps_settings_tokens_and_floors_even_if_tokens_are_ahead_of_
     let config = fs::read_to_string(&cluster.store().config).unwrap();
     fs::write(&cluster.store().config, config + "cluster_id = 'another'").unwrap();
     run(&cluster, 78, "store --config store.toml");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_shortened_grace_period_survives_restarts_and_a_waiting_client_gets_its_lease() {
+    let mut cluster = Cluster::start(1).await;
+    let nodes = [(); 3].map(|()| cluster.start_new_node());
+    let addresses = nodes.map(|node| cluster.address(node)).join(" ");
+    let init = format!("cluster init {addresses} --grace-period 25h");
+    run(&cluster, 0, &init);
+    let shorten = |cluster: &Cluster, to: &str| {
+        run(cluster, 0, &format!("cluster shorten-grace-period {to} --holders-stopped"))
+    };
+    let await_remaining = async |cluster: &Cluster, range: RangeInclusive<u64>| {
+        for node in nodes {
+            let is_shown = async || range.contains(&status(cluster, node).await.grace_period_ms);
+            eventually("the new grace period", async || is_shown().await.then_some(())).await;
+        }
+    };
+    assert_eq!(shorten(&cluster, "1h"), json!({"remaining_ms": 3_600_000, "changed": true}));
+    let log = cluster.log(NODE) + &cluster.log(nodes[1]) + &cluster.log(nodes[2]);
+    assert!(log.contains("shortens the grace period"), "{log}");
+
+    for node in nodes {
+        cluster.kill(node);
+    }
+    for node in nodes {
+        cluster.start_node(node);
+    }
+    // Docker Compose and Helm repeat `init`.
+    run(&cluster, 0, &init);
+    assert_eq!(shorten(&cluster, "2h")["changed"], false);
+    await_remaining(&cluster, 1..=3_600_000).await;
+    run(&cluster, 69, "acquire job");
+
+    let mut waiter =
+        cluster.command(&["--endpoints", cluster.address(NODE), "acquire", "job", "--wait=2h"]);
+    let mut waiter = waiter.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut messages = BufReader::new(waiter.stderr.take().unwrap()).lines();
+    assert!(messages.any(|line| line.unwrap().contains("does not grant leases")));
+    assert_eq!(shorten(&cluster, "0s"), json!({"remaining_ms": 0, "changed": true}));
+    assert!(wait_for("the grant", || waiter.try_wait().unwrap()).success());
+    await_remaining(&cluster, 0..=0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_delayed_call_does_not_shorten_the_grace_period_of_a_later_cluster() {
+    let mut cluster = Cluster::start(1).await;
+    cluster.start_new_node();
+    let init = format!("cluster init --single {} --grace-period 25h", cluster.address(NODE));
+    let lost = run(&cluster, 0, &init)["cluster_id"].as_str().unwrap().to_owned();
+    cluster.start_wiped(NODE);
+    run(&cluster, 0, &init);
+
+    let mut admin = AdminServiceClient::new(wire::channel(cluster.address(NODE)));
+    for (id, reason) in [(Some(lost), "OTHER_CLUSTER"), (None, "BAD_FIELD")] {
+        let mut request = tonic::Request::new(ShortenGracePeriodRequest { remaining_ms: 0 });
+        if let Some(id) = id {
+            request.metadata_mut().insert(CLUSTER_ID_HEADER, id.parse().unwrap());
+        }
+        assert_eq!(wire::reason(&admin.shorten_grace_period(request).await.unwrap_err()), reason);
+    }
+    run(&cluster, 69, "acquire job");
 }

@@ -127,7 +127,7 @@ fn every_command_fails_in_time_if_the_server_is_hung_dead_or_unknown() {
         cluster backup file, data get r k, data list r, data put r k v --token 1, \
         data append r k v --token 1, data delete r k --token 1, data fence r --token 1, \
         cluster backup --local -, data backup file, data adopt c, data reset-mark r, \
-        bench pair floor";
+        cluster shorten-grace-period 0s --holders-stopped, bench pair floor";
     let (directory, hung) =
         (tempfile::tempdir().unwrap(), TcpListener::bind("127.0.0.1:0").unwrap());
     for server in [&hung.local_addr().unwrap().to_string(), "127.0.0.1:9", "absent.invalid:9"] {

@@ -78,6 +78,7 @@ rpcs! {
         READDRESS = "Readdress" Server(Admin);
         PING = "Ping" AnyPermission;
         CONFIGURE = "Configure" Server(Admin);
+        SHORTEN_GRACE_PERIOD = "ShortenGracePeriod" Server(Admin);
         CLUSTER_BACKUP = "Backup" Server(Backup);
         TRANSFER_LEADER = "TransferLeader" Server(Admin);
         REVOKE = "Revoke" Resource(Force);

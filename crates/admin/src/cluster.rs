@@ -11,6 +11,7 @@ use leasehold_client::Error as RequestError;
 use leasehold_client::internal::{call_cluster, unreadable};
 use leasehold_net::Channel;
 use leasehold_types::{Fault, FencingToken, Refusal, Revision, Standing};
+use serde::Serialize;
 use tonic::{Response, Status};
 
 use crate::error::Error;
@@ -19,6 +20,15 @@ use crate::node::NodeReport;
 
 /// The longest pause between two checks whether a revoked lease has ended.
 const REVOCATION_POLL_MAX: Duration = Duration::from_secs(1);
+
+/// The result of [`Admin::shorten_grace_period`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct GracePeriod {
+    /// The lease time until the cluster grants leases.
+    pub remaining_ms: u64,
+    /// False if the grace period was already short enough, or had ended.
+    pub changed: bool,
+}
 
 impl Admin {
     /// The settings of the cluster, with values in config file syntax.
@@ -32,6 +42,20 @@ impl Admin {
         let call =
             self.call_any_member(request, |mut to, it| async move { to.configure(it).await });
         Ok(call.await?.settings.into_iter().collect())
+    }
+
+    /// Ends the grace period after at most `remaining`. Never lengthens or restarts it.
+    ///
+    /// This is safe only if no client relies on a lease of the lost cluster after that time.
+    pub async fn shorten_grace_period(&self, remaining: Duration) -> Result<GracePeriod, Error> {
+        let remaining_ms = u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX);
+        let request = pb::ShortenGracePeriodRequest { remaining_ms };
+        let admin = self.pinned_to_cluster().await?;
+        let call = admin.call_any_member(request, |mut to, it| async move {
+            to.shorten_grace_period(it).await
+        });
+        let pb::ShortenGracePeriodResponse { remaining_ms, changed } = call.await?;
+        Ok(GracePeriod { remaining_ms, changed })
     }
 
     /// Takes a lease away safely: no renewal extends it any more, and its holder gets a stop

@@ -24,6 +24,7 @@ mod store;
 mod unreachable;
 
 pub use change::Transfer;
+pub use cluster::GracePeriod;
 pub use error::Error;
 pub use handle::Admin;
 pub use health::ServerKind;

@@ -103,6 +103,11 @@ pub enum Command {
     },
     /// Changes the settings by compare-and-swap.
     Configure(Box<SettingsChange>),
+    /// Ends the grace period early. It never lengthens or restarts one, so a retry is harmless.
+    ShortenGracePeriod {
+        /// The longest time that may remain, from the lease time of this command.
+        remaining_ms: u64,
+    },
     /// A no-op. The leader proposes it to commit a new lease time, so that overdue claims expire.
     Pulse,
 }
@@ -135,9 +140,11 @@ impl Command {
             }
             // The command carries both the old and the new settings.
             Self::Configure(_) => 2 * Self::BASE_BYTES,
-            Self::Cancel { .. } | Self::Withdraw { .. } | Self::Disconnect { .. } | Self::Pulse => {
-                0
-            }
+            Self::Cancel { .. }
+            | Self::Withdraw { .. }
+            | Self::Disconnect { .. }
+            | Self::ShortenGracePeriod { .. }
+            | Self::Pulse => 0,
         };
         Self::BASE_BYTES + variable
     }
@@ -204,6 +211,13 @@ pub enum Answer {
     Configured {
         /// False if the current settings differ from `from`, or if the change is not allowed.
         done: bool,
+    },
+    /// The result of `ShortenGracePeriod`.
+    Shortened {
+        /// False if the grace period was already short enough, or had ended.
+        done: bool,
+        /// The time that remains of the grace period.
+        remaining_ms: u64,
     },
     /// The result of `Pulse`.
     Pulsed,

@@ -202,7 +202,10 @@ impl LeaseState {
             Command::Release { token, .. }
             | Command::ReleaseRest { token, .. }
             | Command::Revoke { token, .. } => self.claims.find_by_token(*token),
-            Command::Renew(_) | Command::Configure(_) | Command::Pulse => None,
+            Command::Renew(_)
+            | Command::Configure(_)
+            | Command::ShortenGracePeriod { .. }
+            | Command::Pulse => None,
         };
         self.expire_if_due(named, events);
         if let Command::Acquire(acquire) = command {
@@ -260,6 +263,9 @@ impl LeaseState {
                 self.set_note(request, note, *sequence, author.as_ref(), events)
             }
             Command::Configure(change) => Ok(self.configure(change)),
+            Command::ShortenGracePeriod { remaining_ms } => {
+                Ok(self.shorten_grace_period(*remaining_ms))
+            }
             Command::Pulse => Ok(Answer::Pulsed),
             Command::Renew(_) => unreachable!("renewals were applied first"),
         };
@@ -274,6 +280,13 @@ impl LeaseState {
             self.settings = to.clone();
         }
         Answer::Configured { done }
+    }
+
+    fn shorten_grace_period(&mut self, remaining_ms: u64) -> Answer {
+        let Counters { now, grace_period_end: old_end, .. } = self.counters;
+        let end = old_end.min(now.plus_ms(remaining_ms));
+        self.counters.grace_period_end = end;
+        Answer::Shortened { done: end < old_end, remaining_ms: end.since_ms(now) }
     }
 
     fn outcome(&self, answer: Result<Answer, Refusal>) -> Outcome {

@@ -30,6 +30,8 @@ pub struct NodeStatus {
     pub revision: Revision,
     /// Lease time of the applied state: the replicated clock by which leases expire.
     pub at: LeaseTime,
+    /// The end of the grace period. `None` until the node has applied the cluster's first entry.
+    pub grace_period_end: Option<LeaseTime>,
     /// The number of claims: waiting, held or in lock-delay.
     pub claims: u64,
     /// The last fencing token issued, according to the applied state.

@@ -25,6 +25,12 @@ pub struct HeldBy {
     pub queue_length: u64,
 }
 
+/// The retry delay in a grace period. It is at most a second, because an operator can shorten the
+/// grace period.
+const fn retry_ms(remaining_ms: u64) -> Option<u64> {
+    Some(if remaining_ms < 1_000 { remaining_ms } else { 1_000 })
+}
+
 table! {
     /// A definite rejection by the state machine. Every node computes the same refusal, and the
     /// command had no other effect.
@@ -199,14 +205,16 @@ table! {
         } => "TOO_MANY_NOTES", ResourceExhausted, FULL, NOT_APPLIED, NEVER;
         /// A restored cluster grants nothing until all leases of the lost one have expired.
         ///
-        /// Wait for the remaining time.
+        /// Wait for the remaining time. If the holders of those leases have stopped, an operator
+        /// can run `leasehold cluster shorten-grace-period`.
         #[error("this new cluster does not grant leases for another {} s, because leases of the \
-                 lost cluster may still be held; retry after that \
-                 time", .remaining_ms.div_ceil(1_000))]
+                 lost cluster may still be held; retry after that time. If their holders have \
+                 stopped, an operator can run `leasehold cluster \
+                 shorten-grace-period`", .remaining_ms.div_ceil(1_000))]
         GracePeriod {
             /// Milliseconds of lease time left.
             remaining_ms: u64,
-        } => "GRACE_PERIOD", FailedPrecondition, UNAVAILABLE, NOT_APPLIED, Some(*remaining_ms);
+        } => "GRACE_PERIOD", FailedPrecondition, UNAVAILABLE, NOT_APPLIED, retry_ms(*remaining_ms);
         /// A 64-bit counter of the cluster would overflow, so all commands are refused.
         ///
         /// Report a bug, because normal use cannot reach this limit.

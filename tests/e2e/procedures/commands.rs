@@ -29,6 +29,8 @@ pub(super) enum Command {
     RestoreCluster {
         holders_stopped: bool,
     },
+    /// Ends the grace period. If no cluster exists, first creates one with a long grace period.
+    EndGracePeriod,
     /// Sets a mistyped floor, for the store or for a prefix, and lowers it again.
     CorrectFloor(Option<&'static str>),
     /// Revokes the leases that `status` reports as refused. Their holders then release them.
@@ -62,6 +64,7 @@ pub(super) async fn run(system: &mut System<'_>, command: Command, meanwhile: &[
         (Command::RestoreCluster { holders_stopped }, _) if model.cluster_backup.is_some() => {
             restore_cluster(system, holders_stopped).await;
         }
+        (Command::EndGracePeriod, _) => end_grace_period(system).await,
         (Command::CorrectFloor(prefix), Some(cluster)) if model.store_serves() => {
             correct_floor(system, cluster, prefix, meanwhile).await;
         }
@@ -326,6 +329,21 @@ async fn back_up_cluster(system: &mut System<'_>, cluster: Cluster) {
     let summary = success(&back_up(system, "cluster", "cluster.backup", is_other).await);
     assert!(summary["next_token"].as_u64() > Some(system.model.last_token()), "{summary}");
     system.model.cluster_backup = Some(cluster);
+}
+
+async fn end_grace_period(system: &mut System<'_>) {
+    let (is_new, line) = (system.model.cluster.is_none(), "cluster shorten-grace-period 0s");
+    if is_new {
+        init(system, Some(25 * 3_600_000), &[]).await;
+    }
+    assert_refused(&system.cli(line, &[]).await, 2, "--holders-stopped is missing");
+    let result = success(&system.cli(&format!("{line} --holders-stopped"), &[]).await);
+    assert_eq!(result["remaining_ms"], 0);
+    // The other steps use a grace period of 1 ms, which may not have ended yet.
+    if system.model.cluster.as_ref().unwrap().grace_period_ms != 1 {
+        assert_eq!(result["changed"], is_new);
+    }
+    system.states.reach_if(is_new, "a long grace period is ended");
 }
 
 async fn restore_cluster(system: &mut System<'_>, holders_stopped: bool) {

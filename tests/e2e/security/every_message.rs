@@ -202,6 +202,7 @@ fn table(leases: &Leases) -> Vec<Case> {
     row(operators, "Ping", Vec::new(), AnyPermission);
     let transfer = admin::TransferLeaderRequest { to_node_id: u64::MAX };
     row(operators, "TransferLeader", transfer.encode_to_vec(), Admin);
+    row(operators, "ShortenGracePeriod", Vec::new(), Admin);
     for method in ["NodeInfo", "Init", "ChangeMembers", "Readdress", "Configure"] {
         row(operators, method, Vec::new(), Admin);
     }

@@ -304,6 +304,7 @@ fn reply(config: &Config, request: &Message, answer: &Answer) -> Reply {
         Answer::Cancelled { .. } => Reply::Cancelled,
         Answer::Configured { .. }
         | Answer::Disconnected { .. }
+        | Answer::Shortened { .. }
         | Answer::ReleasedPart { .. }
         | Answer::Forbidden(_)
         | Answer::Pulsed => {

@@ -86,7 +86,7 @@ pub struct NodeInfoResponse {
     /// The first token that the node's cluster could issue. 0 if the node belongs to none.
     #[prost(uint64, tag = "6")]
     pub first_token: u64,
-    /// The grace period of the node's cluster: for how long it granted nothing after its initialisation.
+    /// The grace period with which the node's cluster was initialised. ShortenGracePeriod does not change this value.
     #[prost(uint64, tag = "7")]
     pub grace_period_ms: u64,
     /// The settings with which the node's cluster was initialised, as in the section \[cluster\] of the config.
@@ -224,6 +224,21 @@ pub struct ConfigureResponse {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ShortenGracePeriodRequest {
+    /// The longest time that may remain, counted from this call. 0 ends the grace period now.
+    #[prost(uint64, tag = "1")]
+    pub remaining_ms: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ShortenGracePeriodResponse {
+    /// The time that remains of the grace period. 0 if the cluster grants leases.
+    #[prost(uint64, tag = "1")]
+    pub remaining_ms: u64,
+    /// False if the grace period was already short enough, or had ended.
+    #[prost(bool, tag = "2")]
+    pub changed: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BackupRequest {
@@ -519,6 +534,38 @@ pub mod admin_service_client {
                 .insert(GrpcMethod::new("leasehold.admin.v1.AdminService", "Configure"));
             self.inner.unary(req, path, codec).await
         }
+        /// Ends the grace period early. The caller confirms that no client relies on a lease of the lost cluster after the new end.
+        /// The call never lengthens or restarts a grace period, so it is safe to retry. It needs the header `leasehold-cluster-id`,
+        /// because a delayed call could otherwise reach a cluster that was restored later.
+        pub async fn shorten_grace_period(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ShortenGracePeriodRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ShortenGracePeriodResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::PlainCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/leasehold.admin.v1.AdminService/ShortenGracePeriod",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "leasehold.admin.v1.AdminService",
+                        "ShortenGracePeriod",
+                    ),
+                );
+            self.inner.unary(req, path, codec).await
+        }
         /// Returns the state that is needed to restore the cluster if all its disks are lost. `leasehold cluster backup` writes it
         /// to a file.
         pub async fn backup(
@@ -686,6 +733,16 @@ pub mod admin_service_server {
             request: tonic::Request<super::ConfigureRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ConfigureResponse>,
+            tonic::Status,
+        >;
+        /// Ends the grace period early. The caller confirms that no client relies on a lease of the lost cluster after the new end.
+        /// The call never lengthens or restarts a grace period, so it is safe to retry. It needs the header `leasehold-cluster-id`,
+        /// because a delayed call could otherwise reach a cluster that was restored later.
+        async fn shorten_grace_period(
+            &self,
+            request: tonic::Request<super::ShortenGracePeriodRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ShortenGracePeriodResponse>,
             tonic::Status,
         >;
         /// Returns the state that is needed to restore the cluster if all its disks are lost. `leasehold cluster backup` writes it
@@ -1051,6 +1108,52 @@ pub mod admin_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ConfigureSvc(inner);
+                        let codec = crate::PlainCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/leasehold.admin.v1.AdminService/ShortenGracePeriod" => {
+                    #[allow(non_camel_case_types)]
+                    struct ShortenGracePeriodSvc<T: AdminService>(pub Arc<T>);
+                    impl<
+                        T: AdminService,
+                    > tonic::server::UnaryService<super::ShortenGracePeriodRequest>
+                    for ShortenGracePeriodSvc<T> {
+                        type Response = super::ShortenGracePeriodResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ShortenGracePeriodRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as AdminService>::shorten_grace_period(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ShortenGracePeriodSvc(inner);
                         let codec = crate::PlainCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::builder::NonEmptyStringValueParser;
 use futures_util::future::{join_all, try_join_all};
-use leasehold_admin::{ClusterMembers, Error, InitOptions, Member, Transfer};
+use leasehold_admin::{ClusterMembers, Error, GracePeriod, InitOptions, Member, Transfer};
 use leasehold_client::{StoreClient, StoreStatus};
 use leasehold_types::{Address, BadField, StoreRefusal};
 use serde::Serialize;
@@ -28,8 +28,8 @@ const NOTICE_AFTER: Duration = Duration::from_secs(1);
 /// any. A command exits with 0 only when the change is committed. After exit code 69 the outcome is
 /// unknown: keep all disks, and retry.
 ///
-/// Text: the members by name. JSON: cluster_id, members and changed. `set` prints the settings, and
-/// `backup` a summary of the file.
+/// Text: the members by name. JSON: cluster_id, members and changed. `set` prints the settings,
+/// `backup` a summary of the file, and `shorten-grace-period` the remaining time.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -103,6 +103,25 @@ Examples:
         after: RecoveryArgs,
         /// Allow a --grace-period that is shorter than leases in the backup. Use this only if their
         /// holders have stopped
+        #[arg(long)]
+        holders_stopped: bool,
+    },
+    /// End the grace period of a restored cluster early
+    ///
+    /// First stop all clients that may still hold a lease of the lost cluster, and their work.
+    /// Otherwise two clients can hold the same resource. The command never lengthens or restarts a
+    /// grace period, so it cannot be undone. It exits with 0 once at most DURATION remains. JSON:
+    /// remaining_ms, changed
+    #[command(after_long_help = "\
+Examples:
+  leasehold cluster shorten-grace-period 0s --holders-stopped     # grants leases now
+  leasehold cluster shorten-grace-period 30s --holders-stopped    # the longest lock-delay is 30s")]
+    ShortenGracePeriod {
+        /// The longest time that may remain, counted from now. Use the longest lock-delay of the
+        /// stopped holders, or 0s
+        #[arg(value_name = "DURATION", value_parser = duration)]
+        remaining: Duration,
+        /// Confirm that all holders of the lost cluster's leases have stopped. Required
         #[arg(long)]
         holders_stopped: bool,
     },
@@ -201,6 +220,15 @@ impl Show for ClusterMembers {
     }
 }
 
+impl Show for GracePeriod {
+    fn text(&self) -> String {
+        match self.remaining_ms.div_ceil(1_000) {
+            0 => "the cluster grants leases".to_owned(),
+            seconds => format!("the cluster grants leases in {seconds} s"),
+        }
+    }
+}
+
 impl Show for Transfer {
     fn text(&self) -> String {
         format!("{} leads", self.leader)
@@ -248,13 +276,38 @@ pub(crate) async fn run(common: &Common, args: &ClusterArgs) -> Result<Exit, Fai
             let options = restore_options(&backup, after, *holders_stopped)?;
             let members = init(common, nodes, &options).await?;
             output.show(&members)?;
+            let grace_period = match members.changed {
+                true => format!(
+                    "the cluster does not grant leases for the first {}",
+                    format_duration(options.grace_period)
+                ),
+                // An operator may have shortened it.
+                false => "`leasehold status` shows any remaining grace period".to_owned(),
+            };
             say(&format!(
-                "leasehold: the cluster does not grant leases for the first {}; if a store \
-                 belonged to the lost cluster, run `leasehold data adopt {}`. If the store has lost \
-                 its data, run `leasehold data restore` instead",
-                format_duration(options.grace_period),
+                "leasehold: {grace_period}; if a store belonged to the lost cluster, run \
+                 `leasehold data adopt {}`. If the store has lost its data, run `leasehold data \
+                 restore` instead",
                 members.cluster_id
             ));
+        }
+        ClusterCommand::ShortenGracePeriod { holders_stopped: false, .. } => {
+            return Err(Failure::usage(
+                "--holders-stopped is missing: with a shorter grace period, the cluster can grant a \
+                 resource that a client of the lost cluster still holds. Stop these clients and \
+                 add --holders-stopped, or wait until the grace period ends",
+            ));
+        }
+        ClusterCommand::ShortenGracePeriod { remaining, holders_stopped: true } => {
+            let grace_period = common.cluster_admin()?.shorten_grace_period(*remaining).await?;
+            let done = match grace_period.remaining_ms {
+                0 => "the cluster is not in a grace period".to_owned(),
+                _ => {
+                    format!("the grace period already ends within {}", format_duration(*remaining))
+                }
+            };
+            report_if_unchanged(grace_period.changed, &done);
+            output.show(&grace_period)?;
         }
         ClusterCommand::Readdress { nodes } => {
             let members = common.admin().readdress(nodes).await?;

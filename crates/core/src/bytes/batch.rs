@@ -85,6 +85,7 @@ enum_layout!(Command, "command" {
     9 => Withdraw { request },
     10 => Revoke { resource, token },
     11 => Disconnect { request, last_request },
+    12 => ShortenGracePeriod { remaining_ms },
 });
 
 struct_layout!(Renew { tokens, requests, caller });

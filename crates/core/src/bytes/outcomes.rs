@@ -38,6 +38,7 @@ enum_layout!(Answer, "answer" {
     8 => ReleasedPart { up_to },
     9 => Forbidden(resource),
     10 => Disconnected { done },
+    11 => Shortened { done, remaining_ms },
 });
 
 enum_layout!(Result<ClaimAnswer, Refusal>, "renewed item" {

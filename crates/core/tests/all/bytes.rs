@@ -27,7 +27,7 @@ const BASIC_BATCH: &str = "0101 ac02 06 \
 
 /// Golden bytes for the optional features: claim options, `work_stopped`, notes, `ReleaseRest`,
 /// `Withdraw`, `Disconnect` and `Revoke`.
-const EXTENDED_BATCH: &str = "0101 ac02 0a \
+const EXTENDED_BATCH: &str = "0101 ac02 0b \
     01 046c6f636b 03616e6e 616e6e20202020202020202020202020 904e 00 01 00000000 \
     01 03 05 c0843d 026869 \
     01 046c6f636b 03616e6e 616e6e20202020202020202020202020 904e 00 01 00000000 00 \
@@ -38,6 +38,7 @@ const EXTENDED_BATCH: &str = "0101 ac02 0a \
     09 616e6e20202020202020202020202020 \
     0b 616e6e20202020202020202020202020 07 \
     0a 046c6f636b 07 \
+    0c ac02 \
     01 046c6f636b 03616e6e 616e6e20202020202020202020202020 904e 00 01 00000000 02 01 00 00 e0a712";
 
 fn extended_batch() -> Batch {
@@ -70,6 +71,7 @@ fn extended_batch() -> Batch {
         Command::Withdraw { request },
         Command::Disconnect { request, last_request: Revision(7) },
         revoke("lock", 7),
+        Command::ShortenGracePeriod { remaining_ms: 300 },
         with_hold_at_least(300_000, acquire("ann")),
     ];
     Batch { version: DataVersion::OLDEST, at: LeaseTime(300), commands }

@@ -33,6 +33,7 @@ enum Action {
     Disconnect { which: Pick, revisions_ago: u64 },
     Reconnect { which: Index, caller: u64 },
     Configure { which: u8, value: u64, is_old: bool },
+    ShortenGracePeriod { remaining_ms: u64 },
     Pulse,
 }
 
@@ -135,6 +136,8 @@ fn action() -> impl Strategy<Value = Action> {
         3 => (any::<Index>(), 0..5_u64).prop_map(|(which, caller)| Action::Reconnect { which, caller }),
         4 => (pick(), 0..12_u64)
             .prop_map(|(which, revisions_ago)| Action::Disconnect { which, revisions_ago }),
+        1 => prop_oneof![Just(0), 0..60_000_u64, Just(u64::MAX)]
+            .prop_map(|remaining_ms| Action::ShortenGracePeriod { remaining_ms }),
         1 => Just(Action::Pulse),
     ]
 }
@@ -208,6 +211,7 @@ struct Coverage {
     reconnections: u64,
     /// Slots that were granted beside the lease of a claim that came later.
     slots_after_a_skip: u64,
+    shortened_grace_periods: u64,
 }
 
 impl Coverage {
@@ -231,6 +235,7 @@ impl Coverage {
         self.free_with_waiters += other.free_with_waiters;
         self.reconnections += other.reconnections;
         self.slots_after_a_skip += other.slots_after_a_skip;
+        self.shortened_grace_periods += other.shortened_grace_periods;
     }
 }
 
@@ -349,6 +354,8 @@ impl Scenario {
             })
         };
         for outcome in &applied.outcomes {
+            let is_shortened = matches!(outcome.answer, Answer::Shortened { done: true, .. });
+            self.coverage.shortened_grace_periods += u64::from(is_shortened);
             let Answer::Renewed(items) = &outcome.answer else { continue };
             let revoked = items.iter().flatten().filter(|claim| claim.is_revoked);
             self.coverage.renewals_after_revocation += revoked.count() as u64;
@@ -479,6 +486,9 @@ impl Scenario {
                 requests.truncate(1 + which.index(3));
                 Command::Renew(Renew { tokens: Vec::new(), requests, caller: caller_of(*caller) })
             }
+            &Action::ShortenGracePeriod { remaining_ms } => {
+                Command::ShortenGracePeriod { remaining_ms }
+            }
             Action::Pulse => Command::Pulse,
         }
     }
@@ -585,7 +595,9 @@ fn count_effective_commands(batch: &Batch, applied: &ApplyResult, was_due: bool)
             Answer::Released { was_held } => *was_held,
             Answer::Cancelled { ended } => ended.is_some(),
             Answer::ReleasedPart { .. } => true,
-            Answer::Configured { done } | Answer::Disconnected { done } => *done,
+            Answer::Configured { done }
+            | Answer::Disconnected { done }
+            | Answer::Shortened { done, .. } => *done,
             Answer::Pulsed => was_due,
             Answer::Refused(_) | Answer::Forbidden(_) => false,
         }
@@ -637,6 +649,12 @@ fn the_state_machine_matches_the_reference_model() {
     assert!(left >= 1_000, "only {left} batches reached the expiry limit");
     assert!(totals.coverage.least() >= 500, "{:?}", totals.coverage);
     assert_eq!(exhausted, 0);
+}
+
+#[test]
+fn a_restored_cluster_matches_the_reference_model() {
+    let totals = run_scenarios(60, |_| Scenario::above(77));
+    assert!(totals.coverage.shortened_grace_periods >= 10, "{:?}", totals.coverage);
 }
 
 #[test]

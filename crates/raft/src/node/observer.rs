@@ -189,6 +189,7 @@ fn build_status<RT: AsyncRuntime>(replica: &Replica<RT>) -> NodeStatus {
         snapshot_index: metrics.snapshot.map(|at| at.index),
         revision: summary.map(|summary| summary.revision).unwrap_or_default(),
         at: summary.map(|summary| summary.at).unwrap_or_default(),
+        grace_period_end: summary.map(|summary| summary.grace_period_end),
         claims: summary.map_or(0, |summary| summary.claims),
         last_token: summary.and_then(|summary| summary.last_token),
         has_quorum: if leads { has_majority } else { follows },

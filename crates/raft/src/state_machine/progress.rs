@@ -41,6 +41,7 @@ pub(crate) struct StateSummary {
     /// while a claim, a remembered request id or a grace period exists, because each of them ends
     /// by lease time.
     pub(crate) needs_pulses: bool,
+    pub(crate) grace_period_end: LeaseTime,
     pub(crate) claims: u64,
     pub(crate) last_token: Option<FencingToken>,
     pub(crate) stamp_interval_ms: u64,
@@ -55,6 +56,7 @@ impl StateSummary {
             next_deadline: state.next_deadline(),
             has_overdue_claims: state.has_overdue_claims(),
             needs_pulses: state.needs_pulses(),
+            grace_period_end: state.grace_period_end(),
             claims: state.claims_len() as u64,
             last_token: FencingToken::new(state.next_token().get() - 1),
             stamp_interval_ms: state.settings().stamp_interval_ms,

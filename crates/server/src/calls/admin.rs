@@ -14,6 +14,7 @@ use leasehold_core::{
 };
 use leasehold_disk::DiskId;
 use leasehold_host::{AuditGuard, Context};
+use leasehold_net::CLUSTER_ID_HEADER;
 use leasehold_raft::pb::IntroduceReply;
 use leasehold_raft::transport::PeerFault;
 use leasehold_raft::{
@@ -177,6 +178,33 @@ impl Call for pb::ConfigureRequest {
         };
         let changed = if setting.is_empty() { change.await } else { audit().run(change).await };
         Ok(pb::ConfigureResponse { settings: settings_as_text(&changed?).into_iter().collect() })
+    }
+}
+
+impl Call for pb::ShortenGracePeriodRequest {
+    const RPC: Rpc = rpcs::SHORTEN_GRACE_PERIOD;
+    type Response = pb::ShortenGracePeriodResponse;
+
+    async fn serve(
+        self,
+        pipeline: &Arc<Pipeline>,
+        context: Context,
+    ) -> Result<Self::Response, Problem> {
+        // Admission has compared the id. Without one, a delayed call could end the grace period of
+        // a cluster that was restored later.
+        if context.expected_cluster.is_none() {
+            return Err(BadField::new(CLUSTER_ID_HEADER, "", "the id of the cluster").into());
+        }
+        let Self { remaining_ms } = self;
+        let reason = format!("at most {remaining_ms} ms remain");
+        let audit = AuditGuard::begin(&context, "shortens the grace period", "", &reason);
+        let commit = pipeline.commit(&context, Command::ShortenGracePeriod { remaining_ms });
+        match audit.run(commit).await?.answer {
+            Answer::Shortened { done, remaining_ms } => {
+                Ok(pb::ShortenGracePeriodResponse { remaining_ms, changed: done })
+            }
+            other => Err(unexpected(&other)),
+        }
     }
 }
 

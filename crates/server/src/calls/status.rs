@@ -31,7 +31,8 @@ impl Call for pb::StatusRequest {
             }
             false => role_to_wire(status.role),
         };
-        let initial = pipeline.node.initial_state();
+        let initial_end = || Some(pipeline.node.initial_state()?.grace_period_end());
+        let grace_period_end = status.grace_period_end.or_else(initial_end);
         let LatencyReport { sync, round_trips } = pipeline.node.latencies();
         let us = |duration: Duration| u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
         let others = status.members.iter().map(Member::node_id).filter(|id| *id != status.node_id);
@@ -41,8 +42,7 @@ impl Call for pb::StatusRequest {
         Ok(pb::StatusResponse {
             sync_us: us(sync),
             round_trips_us: round_trips.collect(),
-            grace_period_ms: initial
-                .map_or(0, |state| state.grace_period_end().since_ms(status.at)),
+            grace_period_ms: grace_period_end.map_or(0, |end| end.since_ms(status.at)),
             cluster_id: pipeline.cluster_id(),
             node_id: status.node_id.0,
             version: env!("CARGO_PKG_VERSION").to_owned(),

@@ -104,6 +104,7 @@ routes! {
         readdress: admin::ReaddressRequest,
         ping: admin::PingRequest,
         configure: admin::ConfigureRequest,
+        shorten_grace_period: admin::ShortenGracePeriodRequest,
         backup: admin::BackupRequest,
         transfer_leader: admin::TransferLeaderRequest,
         revoke: admin::RevokeRequest,

@@ -77,7 +77,9 @@ impl Checks<'_> {
         let settings = Vec::from_iter(settings);
         if let Some(seconds @ 1..) = grace_ms.map(|ms| ms.div_ceil(1_000)) {
             let problem = format!("the new cluster does not grant leases for another {seconds} s");
-            let remedy = "wait, because clients may still hold leases of the lost cluster";
+            let remedy = "wait, because clients may still hold leases of the lost cluster. If all \
+                these clients have stopped, run `leasehold cluster shorten-grace-period DURATION \
+                --holders-stopped`. DURATION is their longest lock-delay, or 0s";
             self.add(Down, "GRACE_PERIOD", ["", &problem, remedy]);
         }
         for (ConfiguredSetting { name, configured, effective, refusal }, _) in &settings {

@@ -127,6 +127,23 @@ fn a_restored_cluster_grants_nothing_during_its_grace_period() {
 }
 
 #[test]
+fn a_grace_period_can_be_shortened_but_not_lengthened_or_restarted() {
+    let shorten = |remaining_ms| Command::ShortenGracePeriod { remaining_ms };
+    check_from(
+        LeaseState::after_lost_cluster(settings(), token(78), 60_000),
+        &[
+            (1_000, &[shorten(u64::MAX)], &["shortened: false, 59000 left"]),
+            (2_000, &[shorten(5_000)], &["shortened: true, 5000 left"]),
+            // A retry keeps the end that the first attempt has set.
+            (3_000, &[shorten(5_000)], &["shortened: false, 4000 left"]),
+            (6_999, &[acquire("cy")], &["GRACE_PERIOD 1"]),
+            (7_000, &[shorten(5_000)], &["shortened: false, 0 left"]),
+            (7_000, &[acquire("cy")], &["cy held #78 for 10000", "-> cy #78 until 17000"]),
+        ],
+    );
+}
+
+#[test]
 fn a_state_summary_contains_the_longest_leases_and_the_next_token() {
     let state = check(&[
         (0, &[acquire("ann@a")], &["ann held #1 for 10000", "-> ann #1 until 10000"]),

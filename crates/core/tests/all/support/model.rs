@@ -244,7 +244,10 @@ impl Model {
             | Command::Revoke { token, .. } => {
                 self.claims.iter().position(|claim| token_of(claim) == Some(*token))
             }
-            Command::Renew(_) | Command::Configure(_) | Command::Pulse => None,
+            Command::Renew(_)
+            | Command::Configure(_)
+            | Command::ShortenGracePeriod { .. }
+            | Command::Pulse => None,
         };
         self.expire_if_due(named, events);
         if let Command::Acquire(acquire) = command {
@@ -493,6 +496,14 @@ impl Model {
                     self.settings = new.clone();
                 }
                 Answer::Configured { done }
+            }
+            Command::ShortenGracePeriod { remaining_ms } => {
+                let left = self.grace_period_end.saturating_sub(self.now);
+                let done = *remaining_ms < left;
+                if done {
+                    self.grace_period_end = self.now + remaining_ms;
+                }
+                Answer::Shortened { done, remaining_ms: left.min(*remaining_ms) }
             }
             Command::Pulse => Answer::Pulsed,
             Command::Renew(_) => unreachable!("renewed before"),

@@ -235,6 +235,9 @@ fn answer(answer: &Answer) -> String {
         Answer::ReleasedPart { .. } => "released a part".into(),
         Answer::Disconnected { done } => format!("disconnected: {done}"),
         Answer::Configured { done } => format!("configured: {done}"),
+        Answer::Shortened { done, remaining_ms } => {
+            format!("shortened: {done}, {remaining_ms} left")
+        }
         Answer::Forbidden(resource) => format!("forbidden on {resource}"),
         Answer::Pulsed => "pulsed".into(),
         Answer::Refused(no) => refusal(no),

@@ -162,7 +162,9 @@ impl Simulation {
                 Err(refusal) => refused(refusal, revision),
             },
             CoreAnswer::ReleasedPart { .. } => unreachable!("the groups are small"),
-            CoreAnswer::Configured { .. } | CoreAnswer::Disconnected { .. } => {
+            CoreAnswer::Configured { .. }
+            | CoreAnswer::Disconnected { .. }
+            | CoreAnswer::Shortened { .. } => {
                 unreachable!("nobody changes the settings")
             }
             CoreAnswer::Released { was_held } => {
