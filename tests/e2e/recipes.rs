@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use crate::harness::timing::{stable_cluster, write_script};
-use crate::harness::{Cluster, text, wait_for};
+use crate::harness::{Cluster, text, wait_for, wire};
 use rustix::process::{Pid, Signal, kill_process_group};
 
 /// The host that a test kills. Only this host keeps the short ttl of its recipe.
@@ -127,6 +127,60 @@ async fn the_nightly_job_completes_once_a_night_even_if_its_host_crashes() {
     let mut next_night = [start("a"), start("b")];
     assert!(next_night.iter_mut().all(|host| host.wait().unwrap().success()));
     assert_eq!(hosts.lines().len(), done.len() + 2, "it runs again: {:?}", hosts.lines());
+}
+
+#[tokio::test]
+async fn only_old_records_of_the_nightly_job_are_deleted_and_a_prune_deletes_none() {
+    let cluster = stable_cluster(1).await;
+    let hosts = Hosts::new(&cluster);
+    let run = async |line: &str| {
+        let output = cluster.cli(&line.split(' ').collect::<Vec<_>>()).await;
+        assert!(output.status.success(), "{line}: {output:?}");
+        text(&output)
+    };
+    let records = async || {
+        BTreeSet::from_iter(run("data list jobs/nightly").await.lines().map(str::to_owned))
+    };
+    let forget = || {
+        hosts.set_up("cleaner", "forget.sh", ("unused", ""));
+        RecipeProcess::start(hosts.command("cleaner", "./forget.sh"))
+    };
+    assert!(forget().0.wait().unwrap().success(), "a job without records is no error");
+
+    let old = ["once/2000-11-29", "once/2000-11-30", "once/2000-12-01"];
+    let recent = (2..=30).map(|day| format!("once/2000-12-{day:02}"));
+    let odd = ["once/", "once/1999-01-01 again", "once/* '\"$(x)", "once/ÿ", "1999-01-01"];
+    // These keys fill the first page of the list.
+    let filler = (0..1_000).map(|number| format!("once/0-{number}"));
+    let keys =
+        Vec::from_iter(old.into_iter().chain(odd).map(str::to_owned).chain(recent).chain(filler));
+    let token = run("acquire jobs/nightly --ttl 1h").await.trim().parse().unwrap();
+    for keys in keys.chunks(500) {
+        let put = |key: &str| wire::write("jobs/nightly", token, 0, key, "done");
+        let mut write = put("");
+        write.mutations = keys.iter().flat_map(|key| put(key).mutations).collect();
+        cluster.store_client().write(write).await.unwrap();
+    }
+    run(&format!("release jobs/nightly --token {token}")).await;
+    run("data prune jobs/").await;
+    let before = records().await;
+    assert_eq!(before, BTreeSet::from_iter(keys));
+
+    // The script must wait for tonight's run, whose record is one of the last 30.
+    let _tonight = hosts.start("a", "nightly.sh", "backup.sh");
+    hosts.wait_for_counts("jobs/nightly", 1, 0);
+    let mut cleaner = forget();
+    hosts.wait_for_counts("jobs/nightly", 1, 1);
+    hosts.finish("a");
+    assert!(cleaner.0.wait().unwrap().success());
+    let after = records().await;
+    assert_eq!(Vec::from_iter(before.difference(&after)), old);
+    assert_eq!(after.difference(&before).count(), 1, "tonight's record is kept");
+
+    run("data prune jobs/").await;
+    run("once jobs/nightly --run 2000-12-02 -- false").await;
+    let again = cluster.cli(&["once", "jobs/nightly", "--run", "2000-12-01", "--", "false"]).await;
+    assert_eq!(again.status.code(), Some(1), "a run without a record runs again: {again:?}");
 }
 
 #[tokio::test]
