@@ -90,8 +90,8 @@ impl Admin {
         }?)
     }
 
-    /// Passes all values of the store at `address` to `write`, in parts. The first part has only the
-    /// store's status at the time of the backup.
+    /// Passes all values of the store at `address` to `write`, in parts. The first part has only
+    /// the store's status at the time of the backup.
     ///
     /// The request timeout acts as an idle timeout. It does not limit how long receiving a part or
     /// calling `write` may take.

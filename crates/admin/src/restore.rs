@@ -92,10 +92,11 @@ impl Admin {
         {
             if highest >= next_token && !is_mistyped {
                 return Err(Error::Usage(format!(
-                    "the {owner} shows that token {highest} was issued, but the next token of cluster {} \
-                     is {next_token}. The backup is from cluster {}; check the file and --endpoints. \
-                     If the cluster was lost or rolled back, run `leasehold cluster restore` with \
-                     `--above {highest}` first. If no cluster has issued {highest}, pass --mistyped",
+                    "the {owner} shows that token {highest} was issued, but the next token of \
+                     cluster {} is {next_token}. The backup is from cluster {}; check the file and \
+                     --endpoints. If the cluster was lost or rolled back, run `leasehold cluster \
+                     restore` with `--above {highest}` first. If no cluster has issued {highest}, \
+                     pass --mistyped",
                     admin.config.cluster_id, backup.cluster_id
                 )));
             }

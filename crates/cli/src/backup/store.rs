@@ -10,8 +10,8 @@
 //! ```
 //!
 //! Numbers are little-endian. The first part has the store's status, with the number of keys. Each
-//! checksum is the CRC-32C of all earlier bytes except the checksums. So it also detects a part that
-//! is missing, out of order, or from another file.
+//! checksum is the CRC-32C of all earlier bytes except the checksums. So it also detects a part
+//! that is missing, out of order, or from another file.
 
 use std::io::{self, Read};
 use std::time::{Duration, Instant};
@@ -147,7 +147,8 @@ pub(crate) enum BadBackup {
     #[error("it was not made by `leasehold data backup`, or by another version of it")]
     Foreign,
     #[error(
-        "it ends too early, because the backup was interrupted or the file was truncated; use another backup"
+        "it ends too early, because the backup was interrupted or the file was truncated; use \
+         another backup"
     )]
     Cut,
     #[error("it is damaged in or after byte {0}; use another backup")]

@@ -28,10 +28,10 @@ const SOURCE_CHARS_MAX: usize = 100;
 pub(crate) struct TargetArgs {
     /// A file, an existing directory, or "-" for stdout
     ///
-    /// If the file holds an earlier backup from the same cluster, it is replaced once the new one is
-    /// complete and verified. No other file is overwritten. In a directory, the new file's name has
-    /// the time and the cluster id. With "-", the summary goes to stderr, and the backup fails if
-    /// stdout blocks for 30 times --timeout.
+    /// If the file holds an earlier backup from the same cluster, it is replaced once the new one
+    /// is complete and verified. No other file is overwritten. In a directory, the new file's name
+    /// has the time and the cluster id. With "-", the summary goes to stderr, and the backup fails
+    /// if stdout blocks for 30 times --timeout.
     target: PathBuf,
     /// Number of backups of this cluster or store to keep in the directory. Older ones are deleted
     /// once the new one is verified. Those of other or lost clusters and stores stay [default: 7]

@@ -43,8 +43,8 @@ struct CheckArgs {
     /// The client: uri:..., dns:... or cn:... from its certificate, bearer:NAME, or anonymous
     #[arg(long = "as", value_name = "PRINCIPAL")]
     principal: String,
-    /// The permission to check
-    #[arg(value_parser = permission, value_name = "hold|inspect|read|write|force|backup|prune|admin")]
+    /// One of hold, inspect, read, write, force, backup, prune and admin
+    #[arg(value_parser = permission)]
     permission: Permission,
     /// The resource, or a prefix that ends with "/" [default: all resources]
     #[arg(default_value = "", hide_default_value = true)]

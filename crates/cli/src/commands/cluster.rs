@@ -293,8 +293,8 @@ pub(crate) async fn run(common: &Common, args: &ClusterArgs) -> Result<Exit, Fai
         }
         ClusterCommand::ShortenGracePeriod { holders_stopped: false, .. } => {
             return Err(Failure::usage(
-                "--holders-stopped is missing: with a shorter grace period, the cluster can grant a \
-                 resource that a client of the lost cluster still holds. Stop these clients and \
+                "--holders-stopped is missing: with a shorter grace period, the cluster can grant \
+                 a resource that a client of the lost cluster still holds. Stop these clients and \
                  add --holders-stopped, or wait until the grace period ends",
             ));
         }
@@ -413,8 +413,8 @@ impl<'a> NewStore<'a> {
         }
         let failure = Failure::from(StoreRefusal::RestoreUnfinished);
         let message = format!(
-            "{}: {failure}. Nothing was changed. If the restore needs a new cluster, initialise that \
-             without --store",
+            "{}: {failure}. Nothing was changed. If the restore needs a new cluster, initialise \
+             that without --store",
             self.address
         );
         Err(Failure { message, ..failure })

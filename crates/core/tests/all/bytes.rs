@@ -133,7 +133,7 @@ fn unknown_command_tags_are_refused() {
         .flat_map(|batch| &batch.commands)
         .map(|command| encode_commands(DataVersion::NEWEST, std::slice::from_ref(command))[3])
         .collect();
-    assert!(known.iter().copied().eq(1..=11));
+    assert!(known.iter().copied().eq(1..=12));
     let unknown = (0..=u8::MAX).filter(|byte| !known.contains(byte));
     for byte in unknown {
         let refused = decode_commands(&[2, 1, 1, byte]).expect_err("no such kind");

@@ -7,13 +7,16 @@
 //! refused request does not modify the shared transaction.
 
 pub(crate) mod answer;
+mod entry;
 pub(crate) mod mutations;
 mod query;
 mod request;
 mod restore;
 
-pub(crate) use query::{BackupEntry, Query, end_of};
-pub use query::{Entry, Page};
+pub(crate) use entry::BackupEntry;
+pub use entry::Entry;
+pub use query::Page;
+pub(crate) use query::{Query, end_of};
 pub use request::WriteResult;
 pub(crate) use request::{LowerFloor, Outcome, Prune, PruneResult, Request, Reset};
 pub(crate) use restore::{Restore, RestoreProgress, RestoreStep};
@@ -82,6 +85,7 @@ impl Record {
 }
 
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "a box would cost each write an allocation")]
 pub(crate) enum Decision<'a> {
     /// Respond with this outcome, and store nothing.
     Answer(Outcome),

@@ -1,11 +1,11 @@
 //! Reads, and what they return. `Get` and `List` are the same query: a range of keys.
 
-use bytes::Bytes;
 use leasehold_fence::Mark;
 use leasehold_types::{
     CheckedStoreGet, CheckedStoreList, ClusterId, FencingToken, KEY_BYTES_MAX, ResourceName,
 };
 
+use super::entry::Entry;
 use super::request::Request;
 
 /// A range query: the first keys of a resource that are >= `from`, > `after` and < `end`.
@@ -29,28 +29,6 @@ pub struct Page {
     pub more: bool,
     /// The resource's high-water mark at the time of the read.
     pub mark: Mark,
-}
-
-/// A stored value.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
-    /// The entry's key.
-    pub key: String,
-    /// The stored bytes.
-    pub value: Bytes,
-    /// The revision of the write that last changed it.
-    pub version: u64,
-    /// The token under which the value was written.
-    pub token: u64,
-}
-
-/// A value in a backup.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct BackupEntry {
-    pub(crate) resource: String,
-    /// The caller whose quota the resource counts against.
-    pub(crate) creator: u64,
-    pub(crate) entry: Entry,
 }
 
 impl Query {

@@ -7,7 +7,7 @@ use leasehold_types::{
     CheckedMutation, CheckedWrite, ClusterId, FencingToken, MutationKind, StoreRefusal,
 };
 
-use super::query::BackupEntry;
+use super::entry::BackupEntry;
 use super::restore::{Restore, RestoreStep};
 
 /// The fixed overhead that is added to the size of each request and mutation.

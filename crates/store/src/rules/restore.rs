@@ -1,15 +1,15 @@
 //! The rules of a restore, which uploads a backup in steps.
 //!
 //! The store is unbound from the first step until the last one. The steps are fenced like writes:
-//! the store remembers the id of the newest restore and the sequence of its last step. So it refuses
-//! the steps of a replaced restore, and notices a missing step.
+//! the store remembers the id of the newest restore and the sequence of its last step. So it
+//! refuses the steps of a replaced restore, and notices a missing step.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use leasehold_types::{ClusterId, FencingToken, StoreRefusal};
 
-use super::query::BackupEntry;
+use super::entry::BackupEntry;
 
 /// A restore advances the revision by this much, so that the store never reuses a version that a
 /// client read after the backup. At a million writes a second, this is enough for twelve days.

@@ -1,5 +1,5 @@
-//! A model-based test of restores, for every engine. Two operators restore different backups, beside
-//! crashes, delayed requests, `adopt` and writes.
+//! A model-based test of restores, for every engine. Two operators restore different backups,
+//! beside crashes, delayed requests, `adopt` and writes.
 //!
 //! * From the first step of a restore until the last one, the store serves nothing and cannot be
 //!   bound.
@@ -224,8 +224,10 @@ async fn run_sequence(mut database: impl Database, events: Vec<Event>, states: &
 /// Runs random sequences, each on a new database.
 pub(super) fn check_restores<D: Database>(cases: u32, database: impl AsyncFn() -> D) {
     let operator = || prop_oneof![4 => Just(0), 1 => Just(1)];
+    let start =
+        (operator(), 0..4_usize).prop_map(|(operator, parts)| Event::Start { operator, parts });
     let event = prop_oneof![
-        1 => (operator(), 0..4_usize).prop_map(|(operator, parts)| Event::Start { operator, parts }),
+        1 => start,
         14 => operator().prop_map(|operator| Event::Continue { operator }),
         4 => any::<prop::sample::Index>().prop_map(Event::Delayed),
         1 => Just(Event::Adopt),

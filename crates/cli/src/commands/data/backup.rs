@@ -86,7 +86,8 @@ impl Show for RestoredStore {
             false => format!(" from a backup of cluster {backup_cluster_id}"),
         };
         format!(
-            "restored {keys} keys{from}; the store is bound to cluster {cluster_id}, starting at token {floor}"
+            "restored {keys} keys{from}; the store is bound to cluster {cluster_id}, starting at \
+             token {floor}"
         )
     }
 }

@@ -88,9 +88,9 @@ enum DataCommand {
     Fence(FenceArgs),
     /// Back up all values of a running store
     ///
-    /// The transfer has no overall time limit. It fails if the store sends nothing for --timeout. The
-    /// store's file grows while the backup runs, so the store cancels a backup that uses half of its
-    /// free disk space. JSON: cluster_id, time, keys, resources, bytes, highest_token
+    /// The transfer has no overall time limit. It fails if the store sends nothing for --timeout.
+    /// The store's file grows while the backup runs, so the store cancels a backup that uses half
+    /// of its free disk space. JSON: cluster_id, time, keys, resources, bytes, highest_token
     #[command(after_long_help = "\
 Examples:
   leasehold data backup store.backup
@@ -100,9 +100,9 @@ Examples:
     /// Restore a backup into a running, empty store, and bind it to the cluster in --endpoints
     ///
     /// The store can be embedded or in PostgreSQL, but must have no values and no high-water marks.
-    /// Writes after the backup are lost. So the store refuses all tokens that were issued before the
-    /// end of the restore, including those of current holders. Stop the old store first, because it
-    /// could accept newer tokens.
+    /// Writes after the backup are lost. So the store refuses all tokens that were issued before
+    /// the end of the restore, including those of current holders. Stop the old store first,
+    /// because it could accept newer tokens.
     ///
     /// The store is unbound until it has the whole backup. If the command fails or is interrupted,
     /// run it again: it discards the unfinished restore. JSON: keys, cluster_id, backup_cluster_id,

@@ -23,7 +23,8 @@ pub(crate) struct Storage {
     pub(crate) database: Arc<RwLock<Database>>,
     /// `None` for a database that is not a file.
     pub(super) location: Option<Location>,
-    /// Whether data may have been deleted since the last compaction, or a backup has grown the file.
+    /// Whether data may have been deleted since the last compaction, or a backup has grown the
+    /// file.
     pub(super) may_shrink: bool,
     pub(super) backups: Arc<Backups>,
     pub(crate) store_id: u64,
