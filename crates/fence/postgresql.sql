@@ -92,8 +92,8 @@ select set_config('leasehold.is_new', (to_regclass('leasehold.mark') is null)::t
 select set_config('leasehold.is_complete', bool_and(to_regclass('leasehold.' || name) is not null)::text, true)
   from unnest('{mark, value, floor, prefix_floor}'::text[]) as name;
 
--- The highest (token, sequence) that was seen for each resource. Only a store on this database may delete rows, and only
--- below a floor.
+-- The highest (token, sequence) that was seen for each resource. Only a store on this database may delete rows: for a
+-- prune, or to discard an unfinished restore.
 --
 -- If a forged token locks out every holder, acquire the lease and set the mark back to its token:
 --
@@ -104,7 +104,7 @@ select set_config('leasehold.is_complete', bool_and(to_regclass('leasehold.' || 
 --
 -- `fence` and the store share the token, so that a holder who uses one of them locks earlier holders out of both. Each has its
 -- own sequence. Both validate token and sequence themselves, because PostgreSQL would parse a check constraint again for each
--- call.
+-- call. `sequence` is -1 if `leasehold data restore` has created the row, and `fence` has not relied on it.
 create table if not exists leasehold.mark (
   resource text collate "C" primary key,
   token bigint not null,
@@ -263,7 +263,7 @@ begin
   loop
     update leasehold.mark as m
        set token = fence.token,
-           sequence = case when fence.token > m.token or fence.sequence > 0 then fence.sequence else m.sequence end,
+           sequence = case when fence.token > m.token or fence.sequence > 0 then fence.sequence else greatest(m.sequence, 0) end,
            store_sequence = case when fence.token > m.token then 0 else m.store_sequence end
      where m.resource = fence.resource
        and (m.token < fence.token or m.token = fence.token and (fence.sequence = 0 or m.sequence < fence.sequence));

@@ -155,6 +155,7 @@ async fn a_backup_never_deletes_that_of_another_cluster_or_of_a_lost_store() {
     ours.start_store();
     ours.wait_for_store().await;
     sh(&ours, 0, &format!("leasehold data adopt {id}; {rotate}"));
+    sh(&ours, 2, &named("data"));
 
     let verify = "leasehold verify-backup --endpoints : --store : all/*";
     let files = sh(&ours, 0, verify);

@@ -11,9 +11,10 @@ use leasehold_api::pb::admin::v1 as pb;
 use leasehold_api::pb::admin::v1::diagnostics_service_client::DiagnosticsServiceClient;
 use leasehold_api::pb::store::v1 as store;
 use leasehold_api::pb::store::v1::store_admin_service_client::StoreAdminServiceClient;
-use leasehold_client::StoreClient;
 use leasehold_client::internal::{call_cluster, call_store};
+use leasehold_client::{Error as RequestError, StoreClient};
 use leasehold_net::{Channel, for_cluster};
+use leasehold_types::Fault;
 use tokio::sync::Notify;
 use tonic::body::Body;
 use tonic::codegen::http::Response;
@@ -137,7 +138,7 @@ impl Admin {
         let silence = async { while self.with_timeout(arrived.notified()).await.is_some() {} };
         tokio::select! {
             biased;
-            answer = answer => answer.map_err(|it| unsupported(&it).unwrap_or_else(|| it.into())),
+            answer = answer => answer.map_err(backup_error),
             () = silence => Err(Error::NoAnswer(format!(
                 "the store sent nothing for {:?}; retry, or raise --timeout",
                 self.timeout()
@@ -161,6 +162,17 @@ impl Admin {
             let request = pb::DiagnoseRequest { only_clocks: true };
             calls.push(async move { store.diagnose(request).await });
         }
+    }
+}
+
+/// Converts the error of a store's backup. A backup changes nothing, so its outcome is never
+/// unknown.
+fn backup_error(status: tonic::Status) -> Error {
+    match unsupported(&status).unwrap_or_else(|| status.into()) {
+        Error::Request(RequestError::Fault(Fault::OutcomeUnknown { why })) => {
+            Error::NoAnswer(format!("the connection to the store broke ({why}); retry the backup"))
+        }
+        error => error,
     }
 }
 

@@ -4,6 +4,7 @@ use leasehold_api::pb::store::v1 as pb;
 use leasehold_api::pb::store::v1::restore_request::Step;
 use leasehold_client::internal::check_one_database;
 use leasehold_client::{Error as RequestError, StoreClient, StoreStatus};
+use leasehold_clock::first_token_now;
 use serde::Serialize;
 
 use crate::error::Error;
@@ -69,7 +70,10 @@ impl Admin {
             progress.report(format!("{keys} of {} keys", backup.keys));
         }
         // Read the floor last, because the old store may have accepted tokens during the upload.
-        let floor = admin.backup().await?.next_token;
+        let no_floor = |error| {
+            Error::NoAnswer(format!("cluster {cluster_id} did not report its next token: {error}"))
+        };
+        let floor = admin.backup().await.map_err(no_floor)?.next_token;
         let finish = Step::Finish(pb::RestoreFinish { floor, revision: backup.revision });
         send(store, request(sequence, finish)).await?;
         let (backup_cluster_id, floor) = (backup.cluster_id.clone(), floor.max(status.floor));
@@ -91,12 +95,19 @@ impl Admin {
         for (owner, highest) in [("backup", backup.last_known_token()), ("store's floor", of_store)]
         {
             if highest >= next_token && !is_mistyped {
+                // Tokens grow more slowly than the first token of a new cluster.
+                let remedy = match (Some(next_token)..Some(highest)).contains(&first_token_now()) {
+                    true => "That is too large for a real token, so pass --mistyped".to_owned(),
+                    false => format!(
+                        "If the cluster was lost or rolled back, run `leasehold cluster restore` \
+                         with `--above {highest}` first. If no cluster has issued {highest}, pass \
+                         --mistyped"
+                    ),
+                };
                 return Err(Error::Usage(format!(
                     "the {owner} shows that token {highest} was issued, but the next token of \
                      cluster {} is {next_token}. The backup is from cluster {}; check the file and \
-                     --endpoints. If the cluster was lost or rolled back, run `leasehold cluster \
-                     restore` with `--above {highest}` first. If no cluster has issued {highest}, \
-                     pass --mistyped",
+                     --endpoints. {remedy}",
                     admin.config.cluster_id, backup.cluster_id
                 )));
             }

@@ -8,7 +8,9 @@ use leasehold_client::internal::{
 };
 use leasehold_client::{Error as RequestError, Listing, StoreClient, StoreStatus};
 use leasehold_net::Channel;
-use leasehold_types::{ClaimAnswer, Standing, StoreRefusal, check_prune_prefix, resource_of_slot};
+use leasehold_types::{
+    AccessRefusal, ClaimAnswer, Standing, StoreRefusal, check_prune_prefix, resource_of_slot,
+};
 use serde::Serialize;
 use tonic::{Code, Response, Status};
 
@@ -180,7 +182,14 @@ impl Admin {
         check_prune_prefix(prefix)?;
         check_one_database(store).await?;
         let admin = self.pinned_to_cluster().await?;
-        let Listing { resources, next_token, .. } = admin.client()?.list(prefix).await?;
+        let mut listing = admin.client()?.list(prefix).await;
+        if let Err(RequestError::Denied(AccessRefusal::NotAllowed { permission, .. })) =
+            &mut listing
+        {
+            // This permission includes `inspect`, and the next call needs it anyway.
+            *permission = "prune".into();
+        }
+        let Listing { resources, next_token, .. } = listing?;
         // The first lease of a resource is its oldest, and has its smallest token.
         let leases = resources.into_iter().filter_map(|it| match it.lease {
             Some(ClaimAnswer { standing: Standing::Held { token }, resource, holder, .. }) => {
@@ -215,8 +224,8 @@ impl Admin {
         }
     }
 
-    /// Lowers each floor above the cluster's next token to that token. That needs `is_mistyped`, the
-    /// operator's confirmation, because such a floor is right if the cluster was rolled back.
+    /// Lowers each floor above the cluster's next token to that token. That needs `is_mistyped`,
+    /// the operator's confirmation, because such a floor is right if the cluster was rolled back.
     pub async fn lower_floor(
         &self,
         store: &StoreClient,

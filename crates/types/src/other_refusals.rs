@@ -14,8 +14,8 @@ pub const UNBOUND_REMEDY: &str = "mount its volume and restart it, or restore a 
 
 /// The advice for a store with an unfinished restore.
 pub const UNFINISHED_RESTORE_REMEDY: &str = "wait for `leasehold data restore`, or run it again. \
-    To continue without a backup, empty the store's data directory, or run `truncate \
-    leasehold.value` in its PostgreSQL";
+    To continue without a backup, start the store on an empty data directory, or run `truncate \
+    leasehold.value, leasehold.mark` in its PostgreSQL";
 
 table! {
     /// Refusals of the fenced store. No data was changed. The high-water mark, the highest (token,

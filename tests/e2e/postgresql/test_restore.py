@@ -90,20 +90,18 @@ def test_a_restore_survives_kills_and_accepts_no_late_write(directory, primary, 
 def test_a_restore_never_makes_the_fence_of_an_application_accept_a_stale_token(directory, primary, cluster, backup):
     file, _, token = backup
     client = Client(cluster.endpoints, Replica(directory, primary.url("store"), "postgres.single = true").address())
-    restore, _ = start_restore(client, file, 3)
+    restore, _ = start_restore(client, file, 5)
     newer = int(cluster.run("acquire", "newer"))
+    used = {RESOURCES[0]: newer, RESOURCES[1]: token, "own": newer}
     with primary.connect(autocommit=True) as application:
-        assert fence(application, RESOURCES[0], newer) and fence(application, "own", newer + 1)
+        assert all(fence(application, *mark) for mark in used.items()) and status(client.store).resources > len(used)
         second, _ = start_restore(client, file, 0)
-        wait_for(lambda: status(client.store).resources == 1, "the discard")
-        refused("LH003", lambda: fence(application, RESOURCES[0], token))
-        refused("LH001", lambda: fence(application, "own", newer))
+        wait_for(lambda: status(client.store).resources == len(used), "the discard")
+        assert status(client.store).floor == 0, "the discarded backup may have been from a cluster with larger tokens"
+        for resource, mark in used.items():
+            refused("LH001", lambda: fence(application, resource, mark - 1))
     for process in restore, second:
         process.kill()
         process.communicate()
-    # The remedy for an operator without a good backup. The store is then unbound, but not empty.
-    primary.sql("truncate leasehold.value")
-    for name in "a", "b":
-        cluster.run("acquire", name)
-    assert "needs an empty store" in client.attempt("data", "restore", file).stderr
+    primary.sql("truncate leasehold.value, leasehold.mark")
     client.run("data", "adopt", cluster.rows("status")[-1]["cluster_id"])

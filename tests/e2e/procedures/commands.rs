@@ -265,17 +265,17 @@ async fn revoke_refused(system: &mut System<'_>) {
     }
 }
 
-/// Runs `leasehold KIND backup FILE`. If the file is from another cluster, the command must fail
+/// Runs `leasehold KIND backup FILE`. If the file is from another source, the command must fail
 /// until the file is moved away.
 async fn back_up(
     system: &mut System<'_>,
     kind: &str,
     file: &str,
-    is_of_other_cluster: bool,
+    is_of_other_source: bool,
 ) -> Output {
     let line = format!("{kind} backup {file}");
-    if is_of_other_cluster {
-        assert_refused(&system.cli(&line, &[]).await, 2, "is a backup from cluster");
+    if is_of_other_source {
+        assert_refused(&system.cli(&line, &[]).await, 2, "of another or a lost");
         std::fs::remove_file(system.directory.path().join(file)).unwrap();
     }
     system.cli(&line, &[]).await
@@ -283,7 +283,8 @@ async fn back_up(
 
 async fn back_up_store(system: &mut System<'_>) {
     let (store, old) = (system.model.store.clone(), system.model.store_backup.as_ref());
-    let is_other = !store.is_unbound() && old.is_some_and(|it| it.cluster_id != store.cluster_id);
+    let is_other = !store.is_unbound()
+        && old.is_some_and(|it| (&it.cluster_id, it.disk) != (&store.cluster_id, store.disk));
     let output = back_up(system, "data", "store.backup", is_other).await;
     if store.is_unbound() {
         system.states.reach("a backup of an unbound store is refused");
@@ -317,7 +318,14 @@ async fn restore_store(system: &mut System<'_>, cluster: Cluster, meanwhile: &[E
     states.reach_if(before.is_restore_unfinished, "a restore replaces an unfinished one");
     let (marks, was_pruned) = (backup.values.clone(), before.was_pruned);
     let has_accepted = !marks.is_empty();
-    model.store = Store { cluster_id: cluster.id, marks, has_accepted, was_pruned, ..backup };
+    model.store = Store {
+        cluster_id: cluster.id,
+        marks,
+        has_accepted,
+        was_pruned,
+        disk: before.disk,
+        ..backup
+    };
     states.reach_if(!model.holders().is_empty(), "a restore locks out a holder");
     model.announced = model.last_token();
     model.fence_off(|_| true);

@@ -44,6 +44,8 @@ pub(super) struct Store {
     pub(super) has_accepted: bool,
     pub(super) was_pruned: bool,
     pub(super) is_restore_unfinished: bool,
+    /// How many times the store was emptied.
+    pub(super) disk: u64,
 }
 
 impl Store {

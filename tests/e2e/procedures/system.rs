@@ -153,7 +153,7 @@ impl<'a> System<'a> {
     pub(super) async fn empty_store(&mut self) {
         assert!(self.processes.stores[0].kill().unwrap());
         self.processes.stores[0].wipe().unwrap();
-        self.model.store = Store::default();
+        self.model.store = Store { disk: self.model.store.disk + 1, ..Store::default() };
         self.model.refused.clear();
         self.start_daemons().await;
     }

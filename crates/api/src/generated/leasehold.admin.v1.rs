@@ -1980,7 +1980,7 @@ pub mod diagnostics_service_client {
             self.inner.unary(req, path, codec).await
         }
         /// Sets the metric `last_backup_timestamp_seconds`. The client calls this after a backup, because the server cannot
-        /// know whether the backup was saved. Needs `admin`.
+        /// know whether the backup was saved. Needs `backup`.
         pub async fn record_backup(
             &mut self,
             request: impl tonic::IntoRequest<super::RecordBackupRequest>,
@@ -2041,7 +2041,7 @@ pub mod diagnostics_service_server {
             request: tonic::Request<super::HistoryRequest>,
         ) -> std::result::Result<tonic::Response<super::HistoryResponse>, tonic::Status>;
         /// Sets the metric `last_backup_timestamp_seconds`. The client calls this after a backup, because the server cannot
-        /// know whether the backup was saved. Needs `admin`.
+        /// know whether the backup was saved. Needs `backup`.
         async fn record_backup(
             &self,
             request: tonic::Request<super::RecordBackupRequest>,

@@ -76,15 +76,16 @@ impl Backup for ClusterBackup {
         document.is_ok_and(|document| document.get("leasehold_cluster_backup").is_some())
     }
 
-    fn cluster_of(start: &[u8]) -> Option<String> {
+    fn source_of(start: &[u8]) -> Option<String> {
         Some(Self::verify(start).ok()?.cluster_id)
     }
 
     fn verify(file: impl Read) -> Result<Self, String> {
         let mut text = Vec::new();
         file.take(START_BYTES).read_to_end(&mut text).map_err(|error| error.to_string())?;
-        let document: Value = serde_json::from_slice(&text)
-            .map_err(|error| format!("this is not a cluster backup, or it is damaged: {error}"))?;
+        let document: Value = serde_json::from_slice(&text).map_err(|error| {
+            format!("this is not a cluster backup, or it is compressed or damaged: {error}")
+        })?;
         let Some(format) = document.get("leasehold_cluster_backup").and_then(Value::as_u64) else {
             return Err("this file was not written by `leasehold cluster backup`".into());
         };
@@ -103,10 +104,6 @@ impl Backup for ClusterBackup {
             ));
         }
         Self::deserialize(backup).map_err(|error| error.to_string())
-    }
-
-    fn cluster_id(&self) -> &str {
-        &self.cluster_id
     }
 
     fn source(&self) -> String {

@@ -17,13 +17,11 @@ pub(crate) trait Backup: Show + Sized + Send + 'static {
     /// Recognises a backup of this kind by its first bytes. It may be damaged.
     fn is_backup(start: &[u8]) -> bool;
 
-    /// The cluster id in the first bytes of a backup. `None` if they are damaged.
-    fn cluster_of(start: &[u8]) -> Option<String>;
+    /// The [source](Self::source) in the first bytes of a backup. `None` if they are damaged.
+    fn source_of(start: &[u8]) -> Option<String>;
 
     /// Reads and checks a whole backup. The error says what is wrong with it.
     fn verify(file: impl Read) -> Result<Self, String>;
-
-    fn cluster_id(&self) -> &str;
 
     /// Identifies the cluster or the store that the backup is from.
     fn source(&self) -> String;

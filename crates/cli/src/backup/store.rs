@@ -42,6 +42,8 @@ pub(crate) struct StoreBackup {
     /// The total size of the values.
     bytes: u64,
     highest_token: u64,
+    /// The highest floor of the store and of its prefixes.
+    highest_floor: u64,
     #[serde(skip)]
     database_id: u64,
     #[serde(skip)]
@@ -53,6 +55,7 @@ impl StoreBackup {
         if let Some(status) = &part.status {
             self.cluster_id.clone_from(&status.cluster_id);
             (self.highest_token, self.database_id) = (status.highest_token, status.database_id);
+            self.highest_floor = status.floor.max(status.highest_prefix_floor);
         }
         for pb::BackupEntry { resource, entry, .. } in &part.entries {
             self.keys += 1;
@@ -67,10 +70,11 @@ impl StoreBackup {
 
 impl Show for StoreBackup {
     fn text(&self) -> String {
-        let Self { cluster_id, time, keys, resources, bytes, highest_token, .. } = self;
+        let Self { cluster_id, time, keys, resources, bytes, highest_token, highest_floor, .. } =
+            self;
         format!(
             "store of cluster {cluster_id} at {time}: {keys} keys, {resources} resources, {bytes} \
-             bytes, highest token {highest_token}"
+             bytes, highest token {highest_token}, highest floor {highest_floor}"
         )
     }
 }
@@ -83,8 +87,8 @@ impl Backup for StoreBackup {
         start.starts_with(MAGIC)
     }
 
-    fn cluster_of(start: &[u8]) -> Option<String> {
-        Some(StoreBackupReader::new(start).ok()?.status.cluster_id)
+    fn source_of(start: &[u8]) -> Option<String> {
+        Some(StoreBackupReader::new(start).ok()?.summary.source())
     }
 
     fn verify(file: impl Read) -> Result<Self, String> {
@@ -100,10 +104,6 @@ impl Backup for StoreBackup {
             }
         }
         Ok(reader.summary)
-    }
-
-    fn cluster_id(&self) -> &str {
-        &self.cluster_id
     }
 
     /// Includes the database, because a cluster can have several stores, and an emptied store must
@@ -144,7 +144,10 @@ impl StoreBackupWriter {
 pub(crate) enum BadBackup {
     #[error("it cannot be read: {0}")]
     Read(io::Error),
-    #[error("it was not made by `leasehold data backup`, or by another version of it")]
+    #[error(
+        "it is not a store backup of this version; pass a file of `leasehold data backup`, and \
+         decompress it first if it is compressed"
+    )]
     Foreign,
     #[error(
         "it ends too early, because the backup was interrupted or the file was truncated; use \

@@ -28,10 +28,10 @@ const SOURCE_CHARS_MAX: usize = 100;
 pub(crate) struct TargetArgs {
     /// A file, an existing directory, or "-" for stdout
     ///
-    /// If the file holds an earlier backup from the same cluster, it is replaced once the new one
-    /// is complete and verified. No other file is overwritten. In a directory, the new file's name
-    /// has the time and the cluster id. With "-", the summary goes to stderr, and the backup fails
-    /// if stdout blocks for 30 times --timeout.
+    /// If the file holds an earlier backup of the same cluster or store, it is replaced once the
+    /// new one is complete and verified. No other file is overwritten. In a directory, the new
+    /// file's name has the time and the cluster id. With "-", the summary goes to stderr, and the
+    /// backup fails if stdout blocks for 30 times --timeout.
     target: PathBuf,
     /// Number of backups of this cluster or store to keep in the directory. Older ones are deleted
     /// once the new one is verified. Those of other or lost clusters and stores stay [default: 7]
@@ -85,7 +85,7 @@ impl TargetArgs {
                 self.target.display()
             )));
         }
-        cluster_of_replaced::<B>(&self.target)?;
+        source_of_replaced::<B>(&self.target)?;
         // For a symlink, replace its target.
         let path = self.target.canonicalize().unwrap_or_else(|_| self.target.clone());
         let new = NewFile::write(directory_of(&path), &self.target, common, write).await?;
@@ -235,13 +235,13 @@ impl<B: Backup> NewFile<B> {
 
     fn rename(self, path: &Path) -> Result<B, Failure> {
         let (Self { file, backup }, replaces) = (self, path.exists());
-        if let Some(other) = cluster_of_replaced::<B>(path)?.filter(|it| it != backup.cluster_id())
-        {
+        if let Some(other) = source_of_replaced::<B>(path)?.filter(|it| *it != backup.source()) {
             return Err(Failure::usage(format!(
-                "{} is a backup from cluster {other}, not from {}; choose another name, or move it \
-                 away first",
+                "{} is a backup of another or a lost {} ({other}, not {}); choose another name, or \
+                 move it away first",
                 path.display(),
-                backup.cluster_id()
+                B::KIND,
+                backup.source()
             )));
         }
         let renamed = file.persist(path).map_err(io::Error::from);
@@ -281,15 +281,15 @@ fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
-/// The cluster of the backup at `path`, if there is one. Refuses to replace anything but an empty
+/// The source of the backup at `path`, if there is one. Refuses to replace anything but an empty
 /// file or a backup of the same kind.
-fn cluster_of_replaced<B: Backup>(path: &Path) -> Result<Option<String>, Failure> {
+fn source_of_replaced<B: Backup>(path: &Path) -> Result<Option<String>, Failure> {
     let at_path = |error: io::Error| write_failure(path, &error);
     if !path.try_exists().map_err(at_path)? {
         return Ok(None);
     }
     match path.is_file().then(|| start_of(path)).transpose().map_err(at_path)? {
-        Some(start) if start.is_empty() || B::is_backup(&start) => Ok(B::cluster_of(&start)),
+        Some(start) if start.is_empty() || B::is_backup(&start) => Ok(B::source_of(&start)),
         _ => Err(Failure::usage(format!(
             "{} exists, and is not an earlier backup of this kind; choose another name, or delete \
              it first",

@@ -14,8 +14,8 @@ use crate::output::Show;
 ///
 /// Reads each file completely, and compares its checksums. Exits with 0 only if all files are
 /// complete and undamaged. JSON, for each good file: file, kind (cluster or store), cluster_id and
-/// time. A store's backup also has keys, resources, bytes and highest_token. A cluster's backup has
-/// next_token, settings, claims and longest.
+/// time. A store's backup also has keys, resources, bytes, highest_token and highest_floor. A
+/// cluster's backup has next_token, settings, claims and longest.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:

@@ -13,7 +13,7 @@ use crate::backup::{
     Backup, Input, Output, StoreBackup, StoreBackupReader, StoreBackupWriter, TargetArgs,
 };
 use crate::common::Common;
-use crate::exit::{Exit, Failure};
+use crate::exit::{Exit, Failure, UNAVAILABLE};
 use crate::outage::{diagnose_cluster, diagnose_store};
 use crate::output::Show;
 
@@ -70,10 +70,20 @@ pub(super) async fn restore(
     };
     let restored = admin.restore_store(&store, &backup, is_mistyped, next_part).await;
     restored.map_err(|mut failure: Failure| {
-        if has_begun && failure.reason != "RESTORE_REPLACED" {
-            failure.message +=
-                ". If `leasehold status` shows an unfinished restore, run the restore again";
-        }
+        let advice = match failure.reason {
+            _ if !has_begun => "",
+            "RESTORE_REPLACED" => "",
+            "DISK_FULL" => {
+                failure.message = "the backup does not fit on the store's disk".into();
+                "; enlarge the disk, and run the restore again"
+            }
+            _ if failure.code == UNAVAILABLE => {
+                ". If `leasehold status` shows an unfinished restore, run the restore again. On a \
+                 slow link or disk, raise --timeout"
+            }
+            _ => ". The store stays unbound until a restore finishes",
+        };
+        failure.message += advice;
         failure
     })
 }

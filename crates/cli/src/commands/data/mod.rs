@@ -90,7 +90,8 @@ enum DataCommand {
     ///
     /// The transfer has no overall time limit. It fails if the store sends nothing for --timeout.
     /// The store's file grows while the backup runs, so the store cancels a backup that uses half
-    /// of its free disk space. JSON: cluster_id, time, keys, resources, bytes, highest_token
+    /// of its free disk space. JSON: cluster_id, time, keys, resources, bytes, highest_token,
+    /// highest_floor
     #[command(after_long_help = "\
 Examples:
   leasehold data backup store.backup

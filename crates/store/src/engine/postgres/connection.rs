@@ -270,25 +270,19 @@ statements! {
                 select * from unnest($1::text[], $2::text[], $3::int8[], $4::int8[], $5::bytea[])
                   as p(resource, key, version, token, bytes)),
               marks as (
-                insert into leasehold.mark as m (resource, token, revision)
-                select resource, max(token), max(version) from part group by resource
+                insert into leasehold.mark as m (resource, token, sequence, revision)
+                select resource, max(token), -1, max(version) from part group by resource
                 on conflict (resource) do update
                 set token = greatest(m.token, excluded.token),
                     revision = greatest(m.revision, excluded.revision))
               insert into leasehold.value select * from part on conflict do nothing";
     discard_values: "delete from leasehold.value where ctid = any(array(
                        select ctid from leasehold.value order by resource, key limit $1))";
-    /// Deletes up to $1 high-water marks of an unfinished restore, and returns their count. `fence`
-    /// works during a restore. So its own marks stay, which have no revision. It may also have
-    /// relied on a restored mark, so the floor rises to the deleted tokens.
-    discard_marks: "with deleted as (
-                      delete from leasehold.mark where ctid = any(array(
-                        select ctid from leasehold.mark where revision > 0
-                        order by resource limit $1))
-                      returning token)
-                    select count(*), setval('leasehold.floor',
-                      greatest(max(token), (select last_value from leasehold.floor)))
-                    from deleted";
+    /// Deletes up to $1 high-water marks of an unfinished restore. `fence` works during a restore,
+    /// so the marks that it has used must stay.
+    discard_marks: "delete from leasehold.mark where ctid = any(array(
+                      select ctid from leasehold.mark where sequence = -1
+                      order by resource limit $1))";
     /// Keeps the invariant that no value has a larger token than its resource's high-water mark.
     lower_tokens: "update leasehold.value set token = $2 where resource = $1 and token > $2";
     /// `writers` lists the transactions that lock or change high-water marks. The next statement

@@ -6,7 +6,7 @@ use futures_util::future::try_join3;
 use leasehold_types::ClusterId;
 use tokio_postgres::Error;
 
-use super::connection::{DEFAULT_ACCESS, Session, begin, number, signed};
+use super::connection::{DEFAULT_ACCESS, Session, begin, signed};
 use super::error::{TransactionError, explain};
 use super::rows::{Columns, Values, WHOLE_PAGE, read_metadata};
 use super::transaction::commit;
@@ -57,7 +57,7 @@ async fn write(session: &Session, step: &RestoreStep, metadata: &Metadata) -> Re
         RestoreStep::Begin { discarded, .. } => {
             let limit = Restore::DISCARDED_MAX as i64;
             let deleted = match client.execute(&sql.discard_values, &[&limit]).await? {
-                0 => number(&client.query_one(&sql.discard_marks, &[&limit]).await?, 0),
+                0 => client.execute(&sql.discard_marks, &[&limit]).await?,
                 values => values,
             };
             discarded.store(deleted, Ordering::Relaxed);
