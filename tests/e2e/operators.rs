@@ -3,6 +3,7 @@
 mod doctor;
 mod history;
 pub(crate) mod metrics;
+mod proxy;
 mod remedies;
 
 use leasehold_testkit::SmallDisk;

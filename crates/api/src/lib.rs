@@ -34,6 +34,11 @@ pub use lease::{
 pub use problem::Problem;
 pub use store::BACKUP_ENTRIES_MAX;
 
+/// Why a node refuses a peer's call that a proxy has moved to another connection. `status`
+/// recognises this text in the result of a link test.
+pub const PEER_BEHIND_PROXY: &str = "an HTTP/2 proxy, such as a service mesh, has moved the call to \
+    another connection; the proxy must forward the peer port as plain TCP";
+
 /// The generated code, one module for each proto package. `leasehold.peer.v1` is only for calls
 /// between nodes; the others are public.
 #[allow(

@@ -1,5 +1,7 @@
 //! Checks of the cluster: its members, their disks, and the links between them.
 
+use leasehold_api::PEER_BEHIND_PROXY;
+
 use super::Severity::{Degraded, Down, Warning};
 use super::{Checks, EMPTY, GRACE, addresses, comma_separated, group_by_value};
 use crate::error::Error;
@@ -172,7 +174,9 @@ impl Checks<'_> {
                 self.add(impact, "DISK_HANGS", [name, &problem, "repair its disk"]);
             }
         }
-        if let [(from, to, why), others @ ..] = &self.broken_links()[..] {
+        let mut links = self.broken_links();
+        links.sort_by_key(|(.., why)| *why != PEER_BEHIND_PROXY);
+        if let [(from, to, why), others @ ..] = &links[..] {
             let address =
                 newest_report(self.servers).map_or("", |it| &it.peer_addresses[&to.node_id]);
             let mut problem =
@@ -181,13 +185,16 @@ impl Checks<'_> {
                 problem += &format!(", and {} cannot reach {}", from.name, to.name);
             }
             let advice = match self.server(from.node_id).is_some_and(|it| it.reaches(to.node_id)) {
-                true => "Only large messages or new connections fail, so check the MTU",
-                false => "Check the routes",
+                _ if *why == PEER_BEHIND_PROXY => {
+                    "Switch the proxy to TCP for this port, or let the nodes bypass the proxy"
+                }
+                true => {
+                    "Only large messages or new connections fail, so check the MTU, the firewall \
+                     and [peer_tls]"
+                }
+                false => "Check the routes, the firewall and [peer_tls]",
             };
-            let remedy = format!(
-                "do not stop any node until this link is repaired. {advice}, the firewall and \
-                 [peer_tls]"
-            );
+            let remedy = format!("do not stop any node until this link is repaired. {advice}");
             self.add(impact, "BROKEN_LINK", [&from.name, &problem, &remedy]);
         }
         if self.found.iter().any(|finding| finding.severity <= impact.min(Degraded)) {

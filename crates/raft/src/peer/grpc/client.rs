@@ -24,7 +24,8 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::handshake::{Challenge, Handshake, nonce};
 use super::{
-    CALL, FAULT, GREETING, HELLO, MALFORMED, PEER_INFO, PROOF, REJECTED, STOPPING, get, put,
+    CALL, CHALLENGE, FAULT, GREETING, HELLO, MALFORMED, PEER_INFO, PROOF, REJECTED, STOPPING, get,
+    put,
 };
 use crate::config::timing::Timing;
 use crate::config::{Limits, Member};
@@ -199,6 +200,8 @@ impl GrpcLink {
             if let Some(challenge) = &connection.challenge {
                 let proof = MetadataValue::from_bytes(&handshake.prove(challenge));
                 request.metadata_mut().insert_bin(PROOF, proof);
+                let challenge = MetadataValue::from_bytes(&challenge.bytes);
+                request.metadata_mut().insert_bin(CHALLENGE, challenge);
             }
             make(connection.client.clone(), request)
                 .await

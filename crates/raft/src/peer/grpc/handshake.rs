@@ -67,6 +67,7 @@ pub(super) struct Handshake {
 
 /// The caller's handshake state after it has authenticated the listener.
 pub(super) struct Challenge {
+    pub(super) bytes: Bytes,
     statement: Statement,
     /// The listener's disk id, if the listener authenticated with it.
     disk_key: Option<[u8; 16]>,
@@ -109,7 +110,8 @@ impl Handshake {
         if greeting.node_id != disk_id.node_id().0 || address != *peer_address {
             return Err(PeerFault::Misdirected { node_id: NodeId(greeting.node_id), address });
         }
-        Ok(Challenge { statement: Statement::call(&self.listener, &greeting.challenge), disk_key })
+        let bytes = greeting.challenge.clone();
+        Ok(Challenge { statement: Statement::call(&self.listener, &bytes), bytes, disk_key })
     }
 
     /// Step 3: the caller proves its identity. A listener without a cluster gets a proof for each

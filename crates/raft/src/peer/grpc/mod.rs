@@ -24,6 +24,8 @@ pub use server::{GrpcPeers, peer_service};
 const HELLO: &str = "leasehold-hello-bin";
 const GREETING: &str = "leasehold-greeting-bin";
 const PROOF: &str = "leasehold-proof-bin";
+/// Metadata key: the challenge that the proof covers. The listener uses it only to explain a refusal.
+const CHALLENGE: &str = "leasehold-challenge-bin";
 /// Metadata key: the identity of the caller, and the id of the node that it wants to reach.
 const CALL: &str = "leasehold-call-bin";
 /// Metadata key: the identity of the responding node.

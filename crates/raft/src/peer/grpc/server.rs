@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, future};
+use leasehold_api::PEER_BEHIND_PROXY;
 use leasehold_api::pb::peer::v1 as pb;
 use leasehold_api::pb::peer::v1::peer_service_server::{PeerService, PeerServiceServer};
 use leasehold_host::CallInfo;
@@ -15,8 +16,8 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::handshake::{Handshake, nonce};
 use super::{
-    CALL, FAULT, GREETING, HELLO, MALFORMED, PEER_INFO, PROOF, REFUSAL, REJECTED, STOPPING, get,
-    put,
+    CALL, CHALLENGE, FAULT, GREETING, HELLO, MALFORMED, PEER_INFO, PROOF, REFUSAL, REJECTED,
+    STOPPING, get, put,
 };
 use crate::config::Limits;
 use crate::node::Node;
@@ -68,8 +69,15 @@ impl Interceptor for GrpcPeers {
             put(answer.metadata_mut(), GREETING, &self.handshake.greet(&hello, challenge.into()));
             return Err(answer);
         }
-        let proofs = request.metadata().get_bin(PROOF).and_then(|value| value.to_bytes().ok());
-        let is_proven = proofs.is_some_and(|proofs| self.handshake.accepts(&challenge, &proofs));
+        let bytes = |key| request.metadata().get_bin(key).and_then(|value| value.to_bytes().ok());
+        let proofs = bytes(PROOF).unwrap_or_default();
+        let is_proven = self.handshake.accepts(&challenge, &proofs);
+        // A valid proof for another connection is refused too, because it could be a replay.
+        if !is_proven && bytes(CHALLENGE).is_some_and(|it| self.handshake.accepts(&it, &proofs)) {
+            let fault = PeerFault::Rejected { why: PEER_BEHIND_PROXY.to_owned() };
+            log_refusal(caller, &fault);
+            return Err(fault_to_status(fault));
+        }
         let why = "a caller does not know this cluster's secret";
         let call = get::<pb::Call>(request.metadata(), CALL)
             .and_then(|call| match is_proven || call == pb::Call::default() {
