@@ -227,13 +227,40 @@ impl Checks<'_> {
                 self.add(Down, "GRANT_KEY", [name, &problem, remedy]);
             }
         }
-        let open = comma_separated(
-            self.responding_servers().filter(|it| it.answer.accepts_plain_text).map(|it| &it.name),
+        self.check_protections();
+    }
+
+    /// Warns about missing protections. A server with one protection needs the others too, because
+    /// its operator believes that it is secure.
+    fn check_protections(&mut self) {
+        let has_tls = |it: &Server| !it.answer.certificates.is_empty();
+        let has_rules = |it: &Server| !it.answer.access_digest.is_empty();
+        let has_keys = |it: &Server| !it.answer.grant_key_ids.is_empty();
+        let mut warn = |reason, lead: &str, remedy, is_affected: &dyn Fn(&Server) -> bool| {
+            let affected = self.responding_servers().filter(|it| is_affected(it));
+            let names = comma_separated(affected.map(|it| &it.name));
+            if !names.is_empty() {
+                self.add(Warning, reason, ["", &format!("{lead}: {names}"), remedy]);
+            }
+        };
+        warn(
+            "NO_TLS",
+            "without TLS",
+            "keep the network private, or configure [tls] and [peer_tls]",
+            &|it| it.answer.accepts_plain_text,
         );
-        if !open.is_empty() {
-            let remedy = "keep the network private, or configure [tls] and [peer_tls]";
-            self.add(Warning, "NO_TLS", ["", &format!("without TLS: {open}"), remedy]);
-        }
+        warn(
+            "NO_ACCESS_RULES",
+            "every client that can connect is an admin, because these servers have no access rules",
+            "set `access` in their configs, and restart them",
+            &|it| has_tls(it) && !has_rules(it),
+        );
+        warn(
+            "NO_PROOFS",
+            "these stores accept forged tokens, because they do not ask for a proof",
+            "set the same `grant_keys` file on all nodes, and then on the stores",
+            &|it| it.is_store && (has_tls(it) || has_rules(it)) && !has_keys(it),
+        );
     }
 
     /// Warns if the servers report different values.

@@ -15,8 +15,13 @@ type Row = (fn(&mut FakeServer), &'static str);
 /// Three nodes and two stores.
 fn healthy() -> Vec<FakeServer> {
     let mut servers = Cluster::new(3, 3, 2).servers();
-    servers.iter_mut().for_each(|it| set_keys(it, "ab"));
+    servers.iter_mut().for_each(protect);
     servers
+}
+
+fn protect(server: &mut FakeServer) {
+    set_keys(server, "ab");
+    server.diagnosis.access_digest = "1".into();
 }
 
 fn after(events: &[Event]) -> Vec<FakeServer> {
@@ -155,12 +160,37 @@ async fn each_fault_of_a_store_is_reported_from_its_threshold_on() {
         (|it| it.diagnosis.node = Some(Default::default()), "Degraded WRONG_SERVER"),
         (|it| it.failure = Some(Failure::Timeout), "Degraded NO_ANSWER"),
         (|it| set_keys(it, "b"), "Down GRANT_KEY, Warning SERVERS_DIFFER"),
-        (|it| set_keys(it, ""), "Warning SERVERS_DIFFER"),
+        (|it| set_keys(it, ""), "Warning SERVERS_DIFFER, Warning NO_PROOFS"),
         (|it| it.drift_ppm = 1_001, "Warning CLOCK_RATE"),
         (|it| it.latency_ms = 2_000, ""),
         (|it| it.latency_ms = 2_001, "Warning SLOW_ANSWER"),
     ];
     check_rows(3..5, rows).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_partly_secured_cluster_gets_a_warning_for_each_missing_protection() {
+    for (stores, protections, expected) in [
+        (2, "", ""),
+        (2, "tls", "Warning NO_ACCESS_RULES, Warning NO_PROOFS"),
+        (2, "rules", "Warning NO_PROOFS"),
+        (2, "tls rules", "Warning NO_PROOFS"),
+        (2, "tls keys", "Warning NO_ACCESS_RULES"),
+        (2, "tls rules keys", ""),
+        (0, "tls rules", ""),
+    ] {
+        let mut servers = Cluster::new(3, 3, stores).servers();
+        for server in &mut servers {
+            for protection in protections.split_whitespace() {
+                match protection {
+                    "tls" => server.diagnosis.certificates = certificates(900, ""),
+                    "rules" => server.diagnosis.access_digest = "1".into(),
+                    _ => set_keys(server, "a"),
+                }
+            }
+        }
+        assert_eq!(findings(&inspector(servers)).await, expected, "{protections}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -186,6 +216,7 @@ async fn a_fault_of_all_running_nodes_is_listed_before_the_stopped_node() {
 #[tokio::test(start_paused = true)]
 async fn a_bad_certificate_is_listed_before_the_failure_that_it_causes() {
     let mut servers = after(&[Event::Break(1, 2, Loss::AllMessages)]);
+    servers.iter_mut().for_each(protect);
     servers[2].diagnosis.certificates = certificates(900, "host");
     assert_eq!(findings(&inspector(servers)).await, "Degraded CERTIFICATE, Degraded BROKEN_LINK");
     let mut client = Network::new(after(&[Event::Stop(0)])).inspector(&|it| it == address(0));
