@@ -22,6 +22,21 @@ fn files(directory: &Path) -> BTreeMap<String, Vec<u8>> {
 }
 
 #[test]
+fn certs_prints_the_secrets_of_the_servers_only_with_a_host() {
+    let directory = tempfile::tempdir().unwrap();
+    let names = |arguments: &str| {
+        let mut command = Command::new(binary());
+        command.arg("certs").arg(directory.path()).args(arguments.split(' '));
+        let list = command.output().unwrap().stdout;
+        let list: serde_json::Value = serde_json::from_slice(&list).unwrap();
+        let items = list["items"].as_array().unwrap().iter();
+        Vec::from_iter(items.map(|it| it["metadata"]["name"].as_str().unwrap())).join(" ")
+    };
+    assert_eq!(names("--secrets x --client ann --host a"), "x-ann x-server x-peer x-grant");
+    assert_eq!(names("--secrets x --client bob"), "x-bob");
+}
+
+#[test]
 fn certs_adds_complete_key_pairs_and_never_overwrites_a_file() {
     let directory = tempfile::tempdir().unwrap();
     let directory = directory.path();
@@ -38,9 +53,10 @@ fn certs_adds_complete_key_pairs_and_never_overwrites_a_file() {
         for name in after.keys() {
             assert_eq!(fs::metadata(directory.join(name)).unwrap().mode() & 0o777, 0o600, "{name}");
         }
-        let pairs = new
-            .split_whitespace()
-            .flat_map(|name| ["key", "pem"].map(|end| format!("{name}.{end}")));
+        let pairs = new.split_whitespace().flat_map(|name| match name {
+            "grant.keys" => vec![name.to_owned()],
+            _ => vec![format!("{name}.key"), format!("{name}.pem")],
+        });
         assert_eq!(after.into_keys().collect::<Vec<_>>(), pairs.collect::<Vec<_>>(), "{arguments}");
     };
     let delete = |names: &str| {
@@ -48,7 +64,7 @@ fn certs_adds_complete_key_pairs_and_never_overwrites_a_file() {
     };
     let hosts = "--host 10.0.0.1 --host *.corp.example";
     certs("--host 10.0.0.1:7100", 2, "");
-    certs(hosts, 0, "ca client peer-ca peer server");
+    certs(hosts, 0, "ca client grant.keys peer-ca peer server");
     certs(hosts, 0, "");
     // The last byte of an extended key usage is 1 for servers, and 2 for clients.
     for (file, expected) in [("server.pem", 1), ("client.pem", 2)] {

@@ -226,7 +226,8 @@ class TestWithTls:
         assert attempt(
             client.binary, "--timeout", "2s", "acquire", "compose/tls", env={"LEASEHOLD_ENDPOINTS": ",".join(client.endpoints)}
         ).returncode, "acquired without a certificate"
-        client.run("data", "put", "compose/tls", "owner", "me", "--token", int(client.run("acquire", "compose/tls")))
+        client.run("lock", "compose/tls", "--", client.binary, "data", "put", "compose/tls", "owner", "me")
+        assert "proof" in client.attempt("data", "put", "compose/tls", "owner", "forged", "--token", 1 << 62).stderr
 
     def test_backups_restore_the_cluster_and_the_store(self, client):
         client.run("cluster", "set", "claims_max", 54321)

@@ -2,7 +2,9 @@
 
 use std::path::PathBuf;
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use leasehold_types::Name;
+use serde_json::{Map, Value, json};
 
 use crate::dev::certs;
 use crate::exit::{Exit, Failure};
@@ -12,7 +14,8 @@ use crate::output::{print_line, say};
 ///
 /// Writes a certificate authority (ca), a certificate for the servers, one for each client, and a
 /// CA and a certificate for peer connections (peer-ca, peer). Each has a NAME.pem and a NAME.key.
-/// The CAs are valid for ten years, and the other certificates for one year.
+/// The CAs are valid for ten years, and the other certificates for one year. The file grant.keys
+/// holds the key with which nodes sign their grants.
 ///
 /// Existing files are never replaced. To add clients, run the command again with --client. To renew
 /// a certificate, delete its two files and run the command again. For a server or peer certificate,
@@ -24,7 +27,8 @@ use crate::output::{print_line, say};
 Examples:
   leasehold certs ./certs
   leasehold certs ./certs --host node-1 --host node-2 --host 10.0.0.7
-  leasehold certs ./certs --client billing --client reports")]
+  leasehold certs ./certs --client billing --client reports
+  leasehold certs ./certs --client billing --secrets leasehold | kubectl apply -f -")]
 pub(crate) struct CertsArgs {
     /// Output directory
     #[arg(value_name = "DIR")]
@@ -36,10 +40,14 @@ pub(crate) struct CertsArgs {
     /// The name of a client; its principal is "cn:NAME"
     #[arg(long = "client", value_name = "NAME", default_value = "client")]
     clients: Vec<String>,
+    /// Print a Kubernetes Secret PREFIX-NAME for each --client. With --host, also print
+    /// PREFIX-server, PREFIX-peer and PREFIX-grant
+    #[arg(long, value_name = "PREFIX")]
+    secrets: Option<String>,
 }
 
-/// File names that no client certificate may use.
-const RESERVED_NAMES: [&str; 4] = ["ca", "server", "peer-ca", "peer"];
+/// Names of files and Secrets that no client certificate may use.
+const RESERVED_NAMES: [&str; 5] = ["ca", "server", "peer-ca", "peer", "grant"];
 
 pub(crate) fn run(args: &CertsArgs) -> Result<Exit, Failure> {
     for client in &args.clients {
@@ -65,6 +73,10 @@ pub(crate) fn run(args: &CertsArgs) -> Result<Exit, Failure> {
     } else {
         say(&format!("leasehold: wrote {names}"));
     }
+    if let Some(prefix) = &args.secrets {
+        print_line(&secrets(args, prefix, &clients)?.to_string())?;
+        return Ok(Exit::Done);
+    }
     let directory = args.directory.canonicalize()?;
     let (directory, client) = (directory.display(), &args.clients[0]);
     print_line(&format!(
@@ -75,4 +87,32 @@ pub(crate) fn run(args: &CertsArgs) -> Result<Exit, Failure> {
     say("The sections [tls] and [peer_tls] of config/leasehold.toml say where the servers find \
          their files.");
     Ok(Exit::Done)
+}
+
+/// A list of Kubernetes Secrets, in the format of cert-manager. It never contains the key of a CA.
+fn secrets(args: &CertsArgs, prefix: &str, clients: &[String]) -> Result<Value, Failure> {
+    let secret = |name: &str, kind: &str, files: &[(&str, &str)]| {
+        let mut data = Map::new();
+        for (key, file) in files {
+            let path = args.directory.join(file);
+            let content = std::fs::read(&path).map_err(Failure::at(&path))?;
+            data.insert((*key).to_owned(), BASE64_STANDARD.encode(content).into());
+        }
+        let metadata = json!({"name": format!("{prefix}-{name}")});
+        Ok::<_, Failure>(json!({
+            "apiVersion": "v1", "kind": "Secret", "metadata": metadata, "type": kind, "data": data
+        }))
+    };
+    let tls = |name: &str, ca: &str| {
+        let (pem, key) = (format!("{name}.pem"), format!("{name}.key"));
+        secret(name, "kubernetes.io/tls", &[("tls.crt", &pem), ("tls.key", &key), ("ca.crt", ca)])
+    };
+    let mut items = Vec::from_iter(clients.iter().map(|name| tls(name, "ca.pem")));
+    // Without hosts, the Secrets may go to an application's namespace, which must not get these keys.
+    if !args.hosts.is_empty() {
+        let grant = secret("grant", "Opaque", &[(certs::GRANT_KEYS, certs::GRANT_KEYS)]);
+        items.extend([tls("server", "ca.pem"), tls("peer", "peer-ca.pem"), grant]);
+    }
+    let items = items.into_iter().collect::<Result<Vec<_>, _>>()?;
+    Ok(json!({"apiVersion": "v1", "kind": "List", "items": items}))
 }
