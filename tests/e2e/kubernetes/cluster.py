@@ -117,6 +117,21 @@ def create(*objects):
     kubectl("create", "--filename=-", input=json.dumps({"apiVersion": "v1", "kind": "List", "items": objects}))
 
 
+def define_kinds(group, *kinds):
+    """Defines custom resources that accept any fields."""
+    schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
+    for kind in kinds:
+        plural = f"{kind.lower()}s"
+        spec = {
+            "group": group,
+            "scope": "Namespaced",
+            "names": {"kind": kind, "plural": plural},
+            "versions": [{"name": "v1", "served": True, "storage": True, "schema": schema}],
+        }
+        create({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": {"name": f"{plural}.{group}"}, "spec": spec})
+        kubectl("wait", "--for=condition=Established", f"crd/{plural}.{group}")
+
+
 class Kubernetes:
     """Starts the cluster. Afterwards this process reaches Services by their names, and has the image's `leasehold` in its PATH."""
 
@@ -147,6 +162,7 @@ class Kubernetes:
         run("ctr", "--namespace=k8s.io", "images", "import", outside / "leasehold.tar")
         run("ctr", "--namespace=k8s.io", "images", "tag", f"docker.io/library/{IMAGE}", "docker.io/library/leasehold:next")
         self.add_image("pause:1", {}, "busybox", "sleep", "infinity")
+        self.add_image("busybox:1", {f"bin/{name}": Path(shutil.which("busybox")).read_bytes() for name in ("sleep", "ls", "cat")})
         self.wait_for("kubectl", "get", "--raw=/readyz")
         config = f"--kubeconfig={os.environ['KUBECONFIG']}"
         self.start(

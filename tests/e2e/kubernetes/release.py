@@ -1,5 +1,6 @@
 """A release of the chart in a namespace of its own, and the oracle: a holder that must keep its lease, and a rival that must not get it."""
 
+import base64
 import json
 import re
 import subprocess
@@ -49,6 +50,22 @@ class Release:
         notes = self.helm("install", "--set=init=true", "--wait", *options)
         self.wait_until_healthy()
         return notes
+
+    def create_secrets(self):
+        self.shell(self.block("--client reports --secrets").partition("helm install")[0])
+
+    def install_securely(self):
+        notes = self.run_block("--client reports --secrets")
+        self.wait_until_healthy()
+        return notes
+
+    def identity(self, client="operator"):
+        """The options with which a command outside the pods uses the Secret of a client."""
+        data = json.loads(kubectl("get", "secret", f"{self.name}-{client}", "--output=jsonpath={.data}"))
+        files = {"ca": "ca.crt", "cert": "tls.crt", "key": "tls.key"}
+        for file in files.values():
+            (self.directory / f"{client}-{file}").write_bytes(base64.b64decode(data[file]))
+        return [f"--{option}={self.directory}/{client}-{file}" for option, file in files.items()]
 
     def attempt(self, *arguments):
         return attempt("kubectl", "exec", f"{self.name}-0", "--", "leasehold", *arguments)

@@ -15,7 +15,7 @@ from urllib.request import urlopen
 
 import pytest
 
-from cluster import IP, create, kubectl
+from cluster import IP, define_kinds, kubectl
 from release import CHART, ContendedLease, assert_fails
 from testkit import ROOT, TIMEOUT, Failure, Process, attempt, run, wait_for
 
@@ -37,6 +37,13 @@ BAD_VALUES = {
     "backup.keep=0": "at least 1",
     "prune.prefixes={a/},store.enabled=false": "needs a store",
     "tls.serverSecret=server": "Set both",
+    "tls.backupSecret=backup": "Set secure=true",
+    "certManager=true": "Set secure=true",
+    "applications.a={a/}": "Set secure=true",
+    "applications.a=a/,secure=true": "a list of prefixes",
+    "applications.operator={a/},secure=true": "Choose a name",
+    "applications.A={a/},secure=true": "Choose a name",
+    "applications.a={a/},secure=true,accessSecret=own": "Move the rule to your file",
     "nodes.settings.data_dir=/tmp": "Remove it",
     "nodes.settings.http.tls=true": "Remove it",
     "nodes.settings.http=off": "must be a section",
@@ -58,7 +65,7 @@ def test_an_invalid_chart_value_fails_with_a_suggested_fix(release):
     assert "claims_max = 5000000" in config and '"b/"' in config, config
 
 
-def test_the_helm_notes_warn_about_missing_access_rules_and_backups(release):
+def test_the_helm_notes_warn_about_missing_protections_and_backups(release):
     tls, everybody = "tls.serverSecret=a,tls.clientSecret=b", "every pod that can connect is an admin"
     notes = lambda values: release.helm("install", "--dry-run=server", f"--set=init=false,{values}").partition("NOTES:")[2]
     for values, words in {
@@ -69,9 +76,21 @@ def test_the_helm_notes_warn_about_missing_access_rules_and_backups(release):
         f"{tls},nodes.settings.tls.plain_text=true": everybody,
         f"{tls},store.settings.tls.certificate_needed=false": everybody,
         tls: "every pod with a client certificate is an admin",
+        f"{tls},accessSecret=c": "the store accepts forged tokens",
+        f"{tls},grantKeysSecret=d": "between the nodes is not encrypted",
+        f"{tls},prune.prefixes={{a/}}": "the CronJobs use the certificate of an admin",
     }.items():
         assert words in notes(values), f"with {values}, the notes do not say {words!r}"
-    assert "WARNING" not in notes(f"{tls},accessSecret=c"), "the notes warn in spite of TLS and access rules"
+    assert "WARNING" not in notes(f"{tls},tls.peerSecret=p,accessSecret=c,grantKeysSecret=d"), "the notes warn in spite of all protections"
+
+
+def test_the_peer_port_is_declared_as_plain_tcp_for_service_meshes(release):
+    manifests = release.helm("template", "--set=nodes.podAnnotations.team=web")
+    kubectl("create", "--filename=-", input=manifests.replace("replicas: 3", "replicas: 0"))
+    opaque = {"config.linkerd.io/opaque-ports": "7200"}
+    assert release.get("statefulsets")["leasehold"]["spec"]["template"]["metadata"]["annotations"] == opaque | {"team": "web"}
+    ports = [(it["metadata"], port) for it in release.get("services").values() for port in it["spec"]["ports"] if port["port"] == 7200]
+    assert [(metadata["annotations"], port["name"], port["appProtocol"]) for metadata, port in ports] == [(opaque, "tcp-peer", "tcp")] * 5
 
 
 def fetch(url):
@@ -80,7 +99,8 @@ def fetch(url):
 
 
 def check_web_ui(release):
-    forward = Process(release.directory, "port-forward", ["bash", "-c", "exec " + release.block("port-forward deployment")])
+    script = release.block("port-forward deployment").replace("kubectl port-forward", "exec kubectl port-forward")
+    forward = Process(release.directory, "port-forward", ["bash", "-ec", script])
     wait_for(lambda: "Leasehold" in (fetch("http://127.0.0.1:7600") or ""), "the web UI", forward, pause=0.5)
     forward.stop()
 
@@ -183,27 +203,22 @@ def test_a_lease_survives_scaling_to_five_and_back_without_a_restart(release):
         lease.wait_for_rival()
 
 
-def tls_options(release):
-    return [f"--{option}={release.directory}/certs/{file}" for option, file in [("ca", "ca.pem"), ("cert", "operator.pem"), ("key", "operator.key")]]
-
-
 def served_certificate(release, service, port):
     return ssl.get_server_certificate((release.address(service).partition(":")[0], port), timeout=10)
 
 
 @pytest.mark.long
 def test_a_tls_cluster_survives_certificate_rotation_and_recovers_from_volume_loss(release):
-    release.run_block("leasehold certs")
-    release.run_block("tls.serverSecret")
-    assert "without TLS" not in release.run("status"), "a port accepts plain text"
+    release.install_securely()
     assert_fails(release.try_helm("upgrade", "--set=image.tag=next"), "switch this protection off", "--reset-then-reuse-values")
-    assert_fails(attempt(*release.client(tls_options(release)[0], "--timeout=3s", "acquire", "anonymous")))
+    assert_fails(attempt(*release.client(release.identity()[0], "--timeout=3s", "acquire", "anonymous")))
     assert "peer sent no certificates" in kubectl("logs", release.selector("node"), "--tail=-1"), "no node has refused the unauthenticated client"
     release.wait(lambda: re.search("http://127.0.0.1:7600/.*key=", kubectl("logs", "deployment/leasehold-ui")), "the web UI's address")
     check_web_ui(release)
-    with ContendedLease(release, "10s", *tls_options(release)) as lease:
+    with ContendedLease(release, "10s", *release.identity()) as lease:
         release.lose_volumes(1)
-        release.shell("rm certs/server.* certs/peer.*\n" + release.block("leasehold certs"))
+        release.shell("rm certs/server.* certs/peer.*")
+        release.create_secrets()
         pods, new = release.uids(), (release.directory / "certs" / "server.pem").read_text()
         for service, port in ("leasehold-0", 7100), ("leasehold-store", 7300):
             release.wait(lambda: served_certificate(release, service, port) == new, f"the new certificate of {service}")
@@ -215,29 +230,19 @@ def test_a_tls_cluster_survives_certificate_rotation_and_recovers_from_volume_lo
 @pytest.mark.long
 def test_a_lease_survives_enabling_tls_access_rules_and_proofs(release):
     release.install()
-    release.run_block("leasehold certs")
-    sections = "nodes.settings.tls", "nodes.settings.peer_tls", "store.settings.tls"
-    plain = lambda value: [f"--set={section}.plain_text={value}" for section in sections]
-    secrets = release.block("tls.serverSecret").split()[-1]
+    release.create_secrets()
     with ContendedLease(release, "10s") as lease:
-        release.helm("upgrade", "--reuse-values", "--wait", "--set", secrets, *plain("true"))
+        assert "accepts forged tokens" in release.run_block("tls.plain_text=true"), "the notes do not warn"
         lease.wait_for_rival()
-    rules = '[[rule]]\nprincipals = ["cn:operator"]\nresources = [""]\nmay = ["admin", "inspect", "hold", "read", "write"]'
-    kubectl("create", "secret", "generic", "access", f"--from-literal=access.toml={rules}", f"--from-literal=grant.keys={os.urandom(32).hex()}")
-    with ContendedLease(release, "10s", *tls_options(release)) as lease:
-        release.helm(
-            "upgrade",
-            "--reuse-values",
-            "--wait",
-            *plain("false"),
-            "--set=accessSecret=access,grantKeysSecret=access",
-            "--set=nodes.settings.tls.certificate_needed=false,store.settings.tls.certificate_needed=false",
-        )
+    release.wait(lambda: "NO_PROOFS" in release.attempt("--output=json", "doctor").stdout, "the warning of `doctor`")
+    with ContendedLease(release, "10s", *release.identity()) as lease:
+        optional = "nodes.settings.tls.certificate_needed=false,store.settings.tls.certificate_needed=false"
+        release.shell(f"{release.block('tls.plain_text=false').rstrip()} --set {optional}")
         lease.wait_for_rival()
     release.wait_until_healthy()
     assert "without TLS" not in release.run("status"), "a port accepts plain text"
     for command in ["acquire", "anonymous"], ["data", "get", "job", "key"]:
-        assert attempt(*release.client(tls_options(release)[0], *command)).returncode == 77, f"an unauthenticated client may {command}"
+        assert attempt(*release.client(release.identity()[0], *command)).returncode == 77, f"an unauthenticated client may {command}"
     release.run("lock", "job", "--", "leasehold", "data", "put", "job", "key", "value")
     assert_fails(release.attempt("data", "put", "job", "key", "forged", f"--token={1 << 62}"), "proof")
     release.wait(lambda: fetch(f"http://{release.address('leasehold-ui', 7600)}"), "the web UI behind its Service")
@@ -245,9 +250,7 @@ def test_a_lease_survives_enabling_tls_access_rules_and_proofs(release):
 
 @pytest.mark.long
 def test_cron_job_backups_work_with_access_rules_and_restore_an_uninstalled_release(release):
-    release.kubernetes.add_image("busybox:1", {f"bin/{name}": Path(shutil.which("busybox")).read_bytes() for name in ("sleep", "ls", "cat")})
-    release.run_block("leasehold certs")
-    release.run_block("tls.serverSecret")
+    release.install_securely()
     release.run("cluster", "set", "claims_max", "54321")
     release.run("lock", "jobs/report", "--", "leasehold", "data", "put", "jobs/report", "status", "done")
     release.run_block("backup.existingClaim")
@@ -321,25 +324,21 @@ def test_two_stores_in_postgresql_refuse_a_late_write_even_after_a_restart(relea
 
 
 @pytest.mark.long
+def test_an_embedded_store_moves_to_postgresql_with_its_data(release):
+    release.install()
+    release.run_block("status late")
+    release.run_block("data backup")
+    release.shell(start_postgresql(release.directory) + release.block("install-sql").partition("helm install")[0])
+    release.shell(release.block("--cascade=foreground").rstrip() + " --set store.settings.postgres.single=true")
+    release.run_block("data restore")
+    release.wait_until_healthy()
+    assert release.run("data", "get", "jobs/report", "status").strip() == "done", "the value is lost"
+
+
+@pytest.mark.long
 def test_prometheus_finds_all_servers_with_the_labels_of_the_alerts(release):
     """The test turns the PodMonitor into targets itself, because it has no image of the Prometheus Operator."""
-    group, schema = "monitoring.coreos.com", {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
-    create(
-        *(
-            {
-                "apiVersion": "apiextensions.k8s.io/v1",
-                "kind": "CustomResourceDefinition",
-                "metadata": {"name": f"{kind.lower()}s.{group}"},
-                "spec": {
-                    "group": group,
-                    "scope": "Namespaced",
-                    "names": {"kind": kind, "plural": f"{kind.lower()}s"},
-                    "versions": [{"name": "v1", "served": True, "storage": True, "schema": schema}],
-                },
-            }
-            for kind in ("PodMonitor", "PrometheusRule")
-        )
-    )
+    define_kinds("monitoring.coreos.com", "PodMonitor", "PrometheusRule")
     release.install()
     release.run_block("monitoring.enabled")
     monitor, rules = (json.loads(kubectl("get", kind, "leasehold", "--output=jsonpath={.spec}")) for kind in ("podmonitor", "prometheusrule"))

@@ -2,6 +2,9 @@
 {{- define "leasehold.types" -}}
 init: bool
 gracePeriod: string
+secure: bool
+applications: map
+certManager: bool
 image: {repository: string, tag: string, pullPolicy: string, pullSecrets: list}
 nodes: {replicas: number, volume: &volume {size: string, storageClass: string}, settings: map, resources: map, podAnnotations: map, podSpec: map}
 store: {enabled: bool, replicas: number, postgres: {urlSecret: string, caSecret: string}, volume: *volume, settings: map, resources: map,
@@ -9,7 +12,7 @@ store: {enabled: bool, replicas: number, postgres: {urlSecret: string, caSecret:
 ui: {enabled: bool, hosts: list, resources: map, podAnnotations: map, podSpec: map}
 backup: {existingClaim: string, schedule: string, keep: number, resources: map}
 prune: {prefixes: list, schedule: string, resources: map}
-tls: {serverSecret: string, clientSecret: string, peerSecret: string}
+tls: {serverSecret: string, clientSecret: string, backupSecret: string, peerSecret: string}
 accessSecret: string
 grantKeysSecret: string
 podSecurityContext: map
@@ -47,7 +50,7 @@ monitoring: {enabled: bool, rules: string, labels: map}
 {{- end }}
 {{- end }}
 
-{{/* Checks the values. Each template begins with this, because Helm renders them in its own order. */}}
+{{/* Checks the values, and adds the defaults of `secure`. Each template begins with this, because Helm renders them in its own order. */}}
 {{- define "leasehold.check" -}}
 {{- $name := include "leasehold.name" . }}{{ $v := .Values }}
 {{- if and (hasKey $v "gracePeriod") (not (regexMatch "^([0-9]+ ?(ms|s|m|min|h|d|days?) ?)*$" (toString $v.gracePeriod))) }}
@@ -55,6 +58,27 @@ monitoring: {enabled: bool, rules: string, labels: map}
 {{- end }}
 {{- /* A parent chart adds these two keys. */}}
 {{- include "leasehold.checkTypes" (list "" (omit $v "global" "enabled") (include "leasehold.types" . | fromYaml)) }}
+{{- if $v.secure }}
+  {{- range $key, $ending := dict "serverSecret" "server" "clientSecret" "operator" "backupSecret" "backup" "peerSecret" "peer" }}
+    {{- $_ := set $v.tls $key (get $v.tls $key | default (print $name "-" $ending)) }}
+  {{- end }}
+  {{- $_ := set $v "accessSecret" ($v.accessSecret | default (print $name "-rules")) }}
+  {{- $_ := set $v "grantKeysSecret" ($v.grantKeysSecret | default (print $name "-grant")) }}
+{{- end }}
+{{- range $application, $prefixes := $v.applications }}
+  {{- $reserved := list "backup" "ca" "grant" "operator" "peer" "peer-ca" "rules" "server" }}
+  {{- if kindIs "invalid" $prefixes }}
+    {{- $_ := unset $v.applications $application }}
+  {{- else if or (has $application $reserved) (not (regexMatch "^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$" $application)) }}
+    {{- include "leasehold.fail" (list "applications.%v is not allowed. Choose a name of lower-case letters, digits and hyphens, other than %v." $application (join ", " $reserved)) }}
+  {{- else if not (and (kindIs "slice" $prefixes) $prefixes) }}
+    {{- include "leasehold.fail" (list "applications.%v is %v, but must be a list of prefixes, such as --set 'applications.%v={jobs/}'." $application (toJson $prefixes) $application) }}
+  {{- else if not $v.secure }}
+    {{- include "leasehold.fail" (list "applications.%v has no effect without access rules. Set secure=true." $application) }}
+  {{- else if ne $v.accessSecret (print $name "-rules") }}
+    {{- include "leasehold.fail" (list "applications.%v has no effect, because accessSecret replaces the chart's rules. Move the rule to your file, or remove accessSecret." $application) }}
+  {{- end }}
+{{- end }}
 {{- if not (regexMatch "^[a-z][-a-z0-9]{0,41}$" $name) }}
   {{- include "leasehold.fail" (list "The names of this release would begin with %v, but this may have at most 42 characters and no dot, and must begin with a letter. Choose another name for the release." $name) }}
 {{- else if not (has (toString $v.nodes.replicas) (list "3" "5")) }}
@@ -71,6 +95,10 @@ monitoring: {enabled: bool, rules: string, labels: map}
   {{- include "leasehold.fail" (list "backup.keep is %v, but must be at least 1. For no backups, leave backup.existingClaim empty." $v.backup.keep) }}
 {{- else if and $v.prune.prefixes (not $v.store.enabled) }}
   {{- include "leasehold.fail" (list "prune.prefixes needs a store. Set store.enabled=true, or remove the prefixes.") }}
+{{- else if and $v.certManager (not $v.secure) }}
+  {{- include "leasehold.fail" (list "certManager has no effect without TLS. Set secure=true.") }}
+{{- else if and $v.tls.backupSecret (not $v.tls.serverSecret) }}
+  {{- include "leasehold.fail" (list "tls.backupSecret has no effect without TLS. Set secure=true.") }}
 {{- else if ne (empty $v.tls.serverSecret) (empty $v.tls.clientSecret) }}
   {{- include "leasehold.fail" (list "tls.serverSecret and tls.clientSecret belong together, because the chart's own commands need a certificate. Set both, or neither.") }}
 {{- else if and $v.monitoring.rules (not (hasKey (fromYaml $v.monitoring.rules) "groups")) }}

@@ -2,7 +2,7 @@
 {{- define "leasehold.cronJob" }}
 {{- $ := first . }}{{ $component := index . 1 }}{{ $own := get $.Values $component }}
 {{- $values := dict "resources" $own.resources "podSpec" (omit $.Values.nodes.podSpec "affinity" "topologySpreadConstraints") }}
-{{- $secrets := dict "client" $.Values.tls.clientSecret }}
+{{- $secrets := dict "client" ($.Values.tls.backupSecret | default $.Values.tls.clientSecret) }}
 ---
 apiVersion: batch/v1
 kind: CronJob

@@ -25,6 +25,16 @@
   {{- end }}
 {{- end }}
 
+{{- if and $.Values.secure (not $.Values.certManager) }}
+  {{- range $.Values.tls | values | concat (list $.Values.grantKeysSecret) | sortAlpha }}
+    {{- if and (hasPrefix (print $name "-") .) (not (lookup "v1" "Secret" $namespace .)) }}
+      {{- include "leasehold.fail" (list "secure=true needs the Secret %v, which does not exist. Create the Secrets first:\n  leasehold certs certs --host '*.%v.svc' --client operator --client backup --secrets %v | kubectl apply -n %v --server-side -f -" . $namespace $name $namespace) }}
+    {{- end }}
+  {{- end }}
+{{- else if and $.Values.certManager (not (lookup "v1" "Secret" $namespace $.Values.grantKeysSecret)) }}
+  {{- include "leasehold.fail" (list "The Secret %v does not exist, and cert-manager cannot create it. Run:\n  kubectl create secret generic %v -n %v --from-literal=grant.keys=$(openssl rand -hex 32)" $.Values.grantKeysSecret $.Values.grantKeysSecret $namespace) }}
+{{- end }}
+
 {{- $ready := list }}
 {{- range until 5 }}
   {{- $pod := printf "%s-%d" $name . }}
@@ -52,7 +62,7 @@
 {{- $store := print $name "-store" }}
 {{- $otherKind := ternary "Deployment" "StatefulSet" (empty $.Values.store.postgres.urlSecret) }}
 {{- if and $.Values.store.enabled (lookup "apps/v1" $otherKind $namespace $store) }}
-  {{- include "leasehold.fail" (list "store.postgres.urlSecret is %v, so the store would move to another database. That one has no data, and accepts old tokens.\nUse the earlier value. If you want the move, first run: kubectl delete -n %v %v %v" (quote $.Values.store.postgres.urlSecret) $namespace (lower $otherKind) $store) }}
+  {{- include "leasehold.fail" (list "store.postgres.urlSecret is %v, so the store would move to another database. That one has no data.\nUse the earlier value. If you want the move, back up the store, and then run: kubectl delete -n %v %v %v" (quote $.Values.store.postgres.urlSecret) $namespace (lower $otherKind) $store) }}
 {{- end }}
 {{- range $key, $set := dict "nodes" $name "store" $store }}
   {{- $values := get $.Values $key }}{{ $kind := ternary "StatefulSet" "Deployment" (empty (dig "postgres" "urlSecret" "" $values)) }}

@@ -16,6 +16,11 @@ peer_tls: {{ include "leasehold.tls" (list "peer" .Values.tls.peerSecret) }}
 {{- $labels := include "leasehold.labels" (list . "node") }}
 {{- $pod := list . "node" .Values.nodes (dict "server" .Values.tls.serverSecret "client" .Values.tls.clientSecret
   "peer" .Values.tls.peerSecret "access" .Values.accessSecret "grant" .Values.grantKeysSecret) }}
+{{- /*
+A service mesh must forward the peer port as plain TCP, because the nodes authenticate each connection. Linkerd reads this annotation.
+Istio reads the port's appProtocol, or its name.
+*/}}
+{{- $opaque := dict "config.linkerd.io/opaque-ports" "7200" }}
 {{- $defaults := dict "cluster_name" $name }}
 {{- /* Without TLS between the nodes, any program at a dead member's address could become a member. */}}
 {{- if and .Values.tls.peerSecret (not (dig "peer_tls" "plain_text" false .Values.nodes.settings)) }}
@@ -35,7 +40,7 @@ spec:
   template:
     metadata:
       labels: { {{- $labels }}}
-      annotations: {{ toJson .Values.nodes.podAnnotations }}
+      annotations: {{ merge dict .Values.nodes.podAnnotations $opaque | toJson }}
     spec:
       {{- include "leasehold.pod" $pod | nindent 6 }}
       containers:
@@ -44,7 +49,7 @@ spec:
             - {name: data, mountPath: /data}
           ports:
             - {name: client, containerPort: 7100}
-            - {name: peer, containerPort: 7200}
+            - {name: tcp-peer, containerPort: 7200}
             - {name: metrics, containerPort: 7400}
           {{- include "leasehold.probes" . | nindent 10 }}
           env:
@@ -71,12 +76,13 @@ and leases would end while all pods restart. There are always five Services, so 
 apiVersion: v1
 kind: Service
 {{ include "leasehold.metadata" (list $ (printf "-%d" .) "node") }}
+  annotations: {{ toJson $opaque }}
 spec:
   selector: {statefulset.kubernetes.io/pod-name: {{ $name }}-{{ . }}}
   publishNotReadyAddresses: true
   ports:
     - {name: client, port: 7100}
-    - {name: peer, port: 7200}
+    - {name: tcp-peer, port: 7200, appProtocol: tcp}
 {{- end }}
 ---
 apiVersion: policy/v1
