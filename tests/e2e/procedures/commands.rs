@@ -175,7 +175,9 @@ async fn adopt(system: &mut System<'_>, cluster: Cluster, meanwhile: &[Event]) {
     if is_empty {
         model.announced = last_token;
     }
-    assert!(floor > cluster.above.max(model.announced), "the floor {floor} is too low");
+    // An earlier announcement may have been about the floor of a prefix.
+    let highest_refused = if is_empty { last_token } else { cluster.above };
+    assert!(floor > highest_refused, "the floor {floor} is too low");
     model.store.cluster_id = cluster.id;
     model.fence_off(|it| it.token < floor);
 }
