@@ -185,6 +185,9 @@ class TestWithoutTls:
         )
         client.run("data", "adopt", re.search(r"^cluster +(\S+)", client.attempt("status").stdout, re.M)[1])
         assert put(late).returncode == 73
+        # While the refused lease lives, `status` reports it to the next test.
+        assert "compose/emptied" in (done := client.attempt("status")).stdout + done.stderr and done.returncode == 1, done
+        client.run("release", "compose/emptied", "--token", late)
         client.run("lock", "compose/next", "--", client.binary, "data", "put", "compose/next", "owner", "me")
 
     def test_suggested_fixes_recover_from_node_loss_and_quorum_loss(self, client):
