@@ -104,15 +104,19 @@ async fn a_store_with_a_full_disk_accepts_deletes_and_then_resumes_writes() {
 async fn stalled_backups_are_cancelled_before_a_write_is_refused() {
     let disk = SmallDisk::temporary(64);
     let mut store = start(config_on(&disk)).await;
+    let free = || {
+        rustix::fs::statvfs(disk.path()).map(|it| it.f_bavail * it.f_frsize).expect("is mounted")
+    };
+    // Returns the least free space that it has seen.
     let overwrite = async |store: &mut Store, count: u8| {
+        let mut least = u64::MAX;
         for key in 0..count {
             let request =
                 write("r", 1, 0, [put(&(key % 16).to_string(), vec![key; VALUE_BYTES - 99])]);
             store.client.write(request).await.expect("a backup must not take the space of a write");
+            least = least.min(free());
         }
-    };
-    let free = || {
-        rustix::fs::statvfs(disk.path()).map(|it| it.f_bavail * it.f_frsize).expect("is mounted")
+        least
     };
     // Reads the rest of a backup.
     let finish = async |mut parts: tonic::Streaming<_>| loop {
@@ -126,9 +130,9 @@ async fn stalled_backups_are_cancelled_before_a_write_is_refused() {
         let before = free();
         let stalled =
             store.admin().await.backup(BackupRequest {}).await.expect("begins").into_inner();
-        overwrite(&mut store, 64).await;
+        let least = overwrite(&mut store, 64).await;
         assert_eq!(finish(stalled).await, Err("BACKUP_CANCELLED".into()), "round {round}");
-        assert!(round > 0 || free() > before / 4, "other programs need the disk, too");
+        assert!(round > 0 || least > before / 4, "other programs need the disk, too");
     }
     // Refused writes do not cancel a backup, because an operator must be able to save a full store.
     disk.fill();
