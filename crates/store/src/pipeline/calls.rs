@@ -1,6 +1,5 @@
 //! The handlers of the store's API calls.
 
-use std::ops::RangeInclusive;
 use std::sync::atomic::Ordering;
 
 use futures_util::stream::{self, BoxStream, StreamExt};
@@ -11,7 +10,7 @@ use leasehold_fence::{Floor, Mark};
 use leasehold_host::{AuditGuard, Context, Protection};
 use leasehold_types::{
     AccessRefusal, BadField, CheckedMutation, CheckedStoreGet, CheckedStoreList, CheckedWrite,
-    ClusterId, FencingToken, MutationKind, ResourceName, check_prune_prefix,
+    ClusterId, FencingToken, MutationKind, ResourceName, check_prune_prefix, within,
 };
 
 use super::{Answer, Call, Operation, Pipeline};
@@ -324,7 +323,7 @@ impl Call for pb::RestoreRequest {
     fn check(self) -> Result<Restore, BadField> {
         use pb::restore_request::Step;
         let Self { restore_id: id, sequence, cluster_id, step, .. } = self;
-        check_number("restore_id", id, 1..=u64::MAX)?;
+        within("restore_id", id, 1, u64::MAX)?;
         let is_first = matches!(step, Some(Step::Begin(_)));
         if is_first != (sequence == 1) || sequence == 0 {
             let allowed = "1 for `begin`, and one more for each later step";
@@ -340,7 +339,7 @@ impl Call for pb::RestoreRequest {
                 ),
                 Step::Finish(pb::RestoreFinish { floor, revision }) => RestoreStep::Finish {
                     floor: FencingToken::from_wire(floor)?,
-                    revision: check_number("revision", revision, 0..=REVISION_MAX)?,
+                    revision: within("revision", revision, 0, REVISION_MAX)?,
                 },
             };
         Ok(Restore { id, sequence, cluster_id: ClusterId::new(&cluster_id)?, step })
@@ -358,24 +357,9 @@ fn check_backup_entry(raw: pb::BackupEntry) -> Result<BackupEntry, BadField> {
     // The rules for keys and values are those of a put.
     let operation = Some(pb::mutation::Operation::Put(pb::Put { key, value: value.clone() }));
     let key = CheckedMutation::try_from(pb::Mutation { operation, expected_version: None })?.key;
-    check_number("version", version, 1..=REVISION_MAX)?;
-    check_number("token", token, 1..=i64::MAX as u64)?;
+    within("version", version, 1, REVISION_MAX)?;
+    within("token", token, 1, i64::MAX as u64)?;
     Ok(BackupEntry { resource, creator, entry: Entry { key, value, version, token } })
-}
-
-fn check_number(
-    field: &'static str,
-    number: u64,
-    allowed: RangeInclusive<u64>,
-) -> Result<u64, BadField> {
-    let bad = || {
-        BadField::new(
-            field,
-            number.to_string(),
-            format!("{} to {}", allowed.start(), allowed.end()),
-        )
-    };
-    allowed.contains(&number).then_some(number).ok_or_else(bad)
 }
 
 fn encode_backup_entry(BackupEntry { resource, creator, entry }: BackupEntry) -> pb::BackupEntry {
