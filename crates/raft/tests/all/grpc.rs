@@ -107,6 +107,35 @@ async fn wrong_cluster_wrong_node_and_unreachable_peer_give_distinct_errors() {
 }
 
 #[tokio::test]
+async fn a_connection_to_a_peer_does_not_depend_on_the_runtime_that_opened_it() {
+    let cluster = Loopback::start(Options::default()).await;
+    for id in [1, 2] {
+        pass_barrier(cluster.node(id)).await;
+    }
+    let peer = cluster.node(2).own();
+    let transport = grpc::transport(Arc::new(TcpConnector), &Timing::quick(), &Limits::default());
+    let link = transport.link(peer, Lane::Urgent, cluster.node(1).identity());
+    let introduce = || {
+        let request = rpc::Introduce(pb::IntroduceRequest::default());
+        let (link, call) = (link.clone(), call(cluster.node(1), peer));
+        async move { link.call(call, request, WAIT_TIMEOUT).await.map(drop) }
+    };
+    // This runtime runs no task after its call, like a thread that is busy with clients.
+    let first = introduce();
+    let busy = tokio::task::spawn_blocking(|| {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let runtime = runtime.expect("a runtime");
+        runtime.block_on(first).expect("the first call");
+        runtime
+    });
+    let busy = busy.await.expect("no panic");
+    let second = introduce().await;
+    busy.shutdown_background();
+    second.expect("the second call");
+    cluster.shutdown().await;
+}
+
+#[tokio::test]
 async fn a_link_test_outlasts_the_keepalive_timeout_of_other_connections() {
     let cluster = Loopback::start(Options::default()).await;
     let stalled = TcpListener::bind("127.0.0.1:0").await.expect("a free port");

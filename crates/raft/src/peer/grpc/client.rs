@@ -18,6 +18,7 @@ use leasehold_api::status_text;
 use leasehold_net::{Channel, Connector, channel, endpoint};
 use leasehold_types::{Address, with_causes};
 use parking_lot::Mutex;
+use tokio::runtime::Handle;
 use tonic::body::Body;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status, Streaming};
@@ -35,13 +36,19 @@ use crate::peer::transport::{
     PeerRequest, Replies, Transport,
 };
 
-/// Creates the gRPC transport, with one long-lived connection for each peer and lane.
+/// Creates the gRPC transport, with one long-lived connection for each peer and lane. These
+/// connections run on the current tokio runtime, even if a task of another runtime opens them. So
+/// heartbeats never depend on the thread that serves clients.
+///
+/// # Panics
+/// If it is called outside a tokio runtime.
 pub fn transport(
     connector: Arc<dyn Connector>,
     timing: &Timing,
     limits: &Limits,
 ) -> Arc<dyn Transport> {
     Arc::new(GrpcTransport {
+        runtime: Handle::current(),
         connector,
         connect: timing.connect,
         keepalive: timing.keepalive,
@@ -52,6 +59,7 @@ pub fn transport(
 
 #[derive(Clone, Debug)]
 struct GrpcTransport {
+    runtime: Handle,
     connector: Arc<dyn Connector>,
     connect: Duration,
     keepalive: Duration,
@@ -169,11 +177,14 @@ impl GrpcLink {
         let is_open = |open: &Arc<Connection>| !open.sender.is_closed();
         current.take_if(|it| it.peek().is_some_and(|it| !it.as_ref().is_ok_and(is_open)));
         let open = || {
-            let opening =
-                self.transport.clone().open_authenticated(self.handshake.clone()).boxed().shared();
             // Connect in a separate task, so that a slow connection attempt continues after the
             // first call has timed out.
-            tokio::spawn(opening.clone().map(drop));
+            let runtime = &self.transport.runtime;
+            let task =
+                runtime.spawn(self.transport.clone().open_authenticated(self.handshake.clone()));
+            let opening = task.map(|opened| opened.map_err(not_delivered)?).boxed().shared();
+            // `peek` sees the result only after this future was polled.
+            runtime.spawn(opening.clone().map(drop));
             opening
         };
         current.get_or_insert_with(open).clone()
