@@ -35,6 +35,8 @@ use scrape::{Scrape, Timer};
 /// The interval of the timer that detects process pauses.
 const TICK: Duration = Duration::from_millis(100);
 const TICKS_PER_MINUTE: u32 = 600;
+/// The interval of the timers on the other threads, which only `/livez` reads.
+const LIVENESS_TICK: Duration = Duration::from_secs(1);
 /// How often free disk space is polled.
 const DISK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -187,8 +189,9 @@ impl Monitor {
             // Each tick reads the clock only once, because a pause between two readings would go
             // unnoticed.
             let mut now = Instant::now();
+            let interval = if index == 0 { TICK } else { LIVENESS_TICK };
             for tick in (0..TICKS_PER_MINUTE).cycle() {
-                let due = now + TICK;
+                let due = now + interval;
                 tokio::time::sleep_until(due).await;
                 now = Instant::now();
                 monitor.threads.lock()[index].1 = now;

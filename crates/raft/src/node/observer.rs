@@ -61,7 +61,13 @@ impl<RT: AsyncRuntime> Observer<RT> {
 
     /// Runs until the node stops or has failed, then shuts down the consensus task.
     pub(crate) async fn run(mut self) {
+        let mut next_update = RT::Instant::now();
         while self.wait().await {
+            // Limits the rate under load. An idle node needs no timer for that.
+            if RT::Instant::now() < next_update {
+                RT::sleep_until(next_update).await;
+            }
+            next_update = RT::Instant::now() + self.replica.timing.heartbeat / 10;
             self.publish();
             self.compact_log().await;
             let failed = self.status.borrow().failed.clone();
@@ -71,7 +77,6 @@ impl<RT: AsyncRuntime> Observer<RT> {
                 }
                 break;
             }
-            RT::sleep(self.replica.timing.heartbeat / 10).await;
         }
         self.replica.shutdown().await;
         self.status.send_if_modified(|status| {
