@@ -15,11 +15,14 @@ use tonic::Streaming;
 use crate::error::{outcome_unknown, unreadable};
 use crate::lease::message::Command;
 use crate::lease::wire::{self, NodeMessage, Welcome};
-use crate::transport::channels::KEEPALIVE;
 
 /// Capacity of the send queue. If the node or the network is slow, the queue fills up and attempts
 /// time out.
 const OUTGOING_MAX: usize = 256;
+
+/// Interval of keepalive probes, and time limit for their responses. With the default ttl, renewals
+/// come more often and detect a silent node, so a holder sends no probes.
+const KEEPALIVE: Duration = Duration::from_secs(10);
 
 /// An open stream, on which the node has already sent its welcome message.
 #[derive(Debug)]
