@@ -132,7 +132,11 @@ async fn a_paused_leader_is_replaced_and_renews_no_expired_lease_when_it_resumes
     let mut woken = cluster.lease_client(stopped);
     let deadline = Instant::now() + TIMEOUT;
     let renewed = loop {
-        let renew = pb::RenewRequest { tokens: vec![first.token], request_ids: vec![] };
+        let renew = pb::RenewRequest {
+            tokens: vec![first.token],
+            request_ids: vec![],
+            max_commit_delay: None,
+        };
         match woken.renew(renew).await {
             Ok(answer) => break answer.into_inner(),
             Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,

@@ -40,6 +40,7 @@ async fn a_follower_serves_the_whole_lifecycle_of_a_lease() {
     let renew = pb::RenewRequest {
         tokens: vec![lease.token, u64::MAX],
         request_ids: vec![request.request_id.clone(), wire::request_id()],
+        max_commit_delay: None,
     };
     let renewed = client.renew(renew).await.unwrap().into_inner();
     let results: Vec<bool> = renewed

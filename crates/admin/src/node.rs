@@ -236,7 +236,11 @@ impl Admin {
     /// The entry renews an unused request id, because that changes nothing and needs no permission.
     pub(crate) async fn test_commit(&self, channel: Channel) -> Result<(Duration, u64), Error> {
         let id = self.config.random.draw().to_vec();
-        let request = RenewRequest { tokens: Vec::new(), request_ids: vec![id.into()] };
+        let request = RenewRequest {
+            tokens: Vec::new(),
+            request_ids: vec![id.into()],
+            max_commit_delay: None,
+        };
         let began = self.now();
         let renewed = LeaseServiceClient::new(channel).renew(request).await;
         let revision = renewed.map_err(|status| self.explain(&status))?.get_ref().revision;

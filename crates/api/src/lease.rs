@@ -1,5 +1,7 @@
 //! Validates requests to the lease server.
 
+use std::time::Duration;
+
 use leasehold_types::{
     Acquire, BadField, Caller, ClaimOptions, FencingToken, HoldTime, Holder, LeaseKind, LeaseTime,
     LockDelay, Note, Renew, RequestId, ResourceName, Revision, SEMAPHORE_NAME_BYTES_MAX, SlotCount,
@@ -13,6 +15,25 @@ use crate::pb::lease::v1 as pb;
 /// Maximum number of items in one renewal. With the longest names the response has 3 MiB. This fits
 /// into the limit of 4 MiB that gRPC libraries have by default.
 pub const RENEW_ITEMS_MAX: usize = 5_000;
+
+/// The longest time for which a node delays a renewal. While leases exist, the leader writes a log
+/// entry this often anyway, so a longer delay would save nothing.
+pub const COMMIT_DELAY_MAX: Duration = Duration::from_millis(250);
+
+/// The `max_commit_delay` for a routine renewal of a claim with this ttl.
+pub fn routine_commit_delay(ttl: Duration) -> Duration {
+    (ttl / 100).min(COMMIT_DELAY_MAX)
+}
+
+/// How long a node may delay this renewal: its `max_commit_delay`, but at most
+/// [`COMMIT_DELAY_MAX`].
+///
+/// # Errors
+/// [`BadField`] if the field is not a valid duration.
+pub fn max_commit_delay_from_wire(raw: &pb::RenewRequest) -> Result<Duration, BadField> {
+    let delay = std_from_duration("max_commit_delay", &raw.max_commit_delay.unwrap_or_default())?;
+    Ok(delay.min(COMMIT_DELAY_MAX))
+}
 /// Maximum length of the prefix in a list or watch request, in bytes.
 pub const PREFIX_BYTES_MAX: usize = 256;
 const LIST_PAGE_DEFAULT: u32 = 100;
@@ -96,7 +117,7 @@ impl TryFrom<pb::SlotMap> for SlotMap {
 
 /// Checks a renewal. `caller` is the client that sent it.
 pub fn renew_from_wire(raw: pb::RenewRequest, caller: Caller) -> Result<Renew, BadField> {
-    let pb::RenewRequest { tokens, request_ids } = raw;
+    let pb::RenewRequest { tokens, request_ids, max_commit_delay: _ } = raw;
     let count = tokens.len() + request_ids.len();
     if !(1..=RENEW_ITEMS_MAX).contains(&count) {
         let got = format!("{count} items");
@@ -326,16 +347,25 @@ mod tests {
 
     #[test]
     fn renew_validation_reports_the_index_of_the_invalid_item() {
-        let renew = pb::RenewRequest { tokens: vec![1, 0], request_ids: vec![] };
+        let renew =
+            pb::RenewRequest { tokens: vec![1, 0], request_ids: vec![], max_commit_delay: None };
         assert_eq!(renew_from_wire(renew, Caller::NODE).expect_err("zero").field, "tokens[1]");
-        let renew = pb::RenewRequest { tokens: vec![], request_ids: vec![vec![1; 3].into()] };
+        let renew = pb::RenewRequest {
+            tokens: vec![],
+            request_ids: vec![vec![1; 3].into()],
+            max_commit_delay: None,
+        };
         assert_eq!(
             renew_from_wire(renew, Caller::NODE).expect_err("short").field,
             "request_ids[0]"
         );
         let empty = pb::RenewRequest::default();
         assert_eq!(renew_from_wire(empty, Caller::NODE).expect_err("nothing").field, "tokens");
-        let many = pb::RenewRequest { tokens: vec![1; 5_001], request_ids: vec![] };
+        let many = pb::RenewRequest {
+            tokens: vec![1; 5_001],
+            request_ids: vec![],
+            max_commit_delay: None,
+        };
         assert_eq!(renew_from_wire(many, Caller::NODE).expect_err("too many").field, "tokens");
     }
 

@@ -28,8 +28,9 @@ pub use codec::{MessageCodec, PlainCodec, SealedCodec, seal, unseal};
 pub use duration::{duration_from_ms, duration_from_std, std_from_duration};
 pub use failure::{ERROR_DOMAIN, Failure, could_not_connect, status_text};
 pub use lease::{
-    CheckedCancel, CheckedList, CheckedRelease, CheckedSetNote, CheckedWatch, PREFIX_BYTES_MAX,
-    RENEW_ITEMS_MAX, acquire_from_wire, claim_page_token, claimable_name, renew_from_wire,
+    COMMIT_DELAY_MAX, CheckedCancel, CheckedList, CheckedRelease, CheckedSetNote, CheckedWatch,
+    PREFIX_BYTES_MAX, RENEW_ITEMS_MAX, acquire_from_wire, claim_page_token, claimable_name,
+    max_commit_delay_from_wire, renew_from_wire, routine_commit_delay,
 };
 pub use problem::Problem;
 pub use store::BACKUP_ENTRIES_MAX;

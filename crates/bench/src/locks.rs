@@ -35,6 +35,8 @@ pub struct RenewSummary {
     /// The shortest validity among the renewed leases, counted from just before the message was
     /// sent.
     pub valid_for: Duration,
+    /// How long the system has delayed the message on purpose.
+    pub commit_delay: Duration,
 }
 
 /// A connection to a lock service. Several clients may share it.
@@ -46,10 +48,11 @@ pub trait Locks: Clone + Send + Sync + 'static {
     fn acquire(&self, ask: LockRequest)
     -> impl Future<Output = Result<Self::Held, OpError>> + Send;
 
-    /// Renews these locks in one message.
+    /// Renews these locks in one message. The system may delay it by `max_commit_delay`.
     fn renew(
         &self,
         held: &[Self::Held],
+        max_commit_delay: Duration,
     ) -> impl Future<Output = Result<RenewSummary, OpError>> + Send;
 
     /// Releases a lock. Completes when the system has confirmed it.

@@ -171,6 +171,9 @@ pub struct Outcome {
     pub last_revision: Revision,
     /// Lease time at which the command was applied.
     pub at: LeaseTime,
+    /// How long the command was delayed on purpose to share its log entry, in microseconds. The
+    /// proposer sets it.
+    pub commit_delay_us: u64,
     /// The command-specific result.
     pub answer: Answer,
 }

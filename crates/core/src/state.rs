@@ -292,7 +292,7 @@ impl LeaseState {
     fn outcome(&self, answer: Result<Answer, Refusal>) -> Outcome {
         let answer = answer.unwrap_or_else(Answer::Refused);
         let Counters { revision, now, .. } = self.counters;
-        Outcome { revision, last_revision: revision, at: now, answer }
+        Outcome { revision, last_revision: revision, at: now, commit_delay_us: 0, answer }
     }
 
     fn expire(&mut self, handle: Handle, events: &mut Vec<Event>) -> Removal {

@@ -20,7 +20,7 @@ use leasehold_host::{Context, Monitor, Protection};
 use leasehold_raft::{Node, Proposal};
 use leasehold_types::{
     AccessRefusal, BadField, ClaimAnswer, ConnectionTag, Fault, HIDDEN_NAME, Holder, Name, Refusal,
-    RequestId, ResourceName, Revision, Standing,
+    RequestId, ResourceName, Standing,
 };
 use parking_lot::Mutex;
 use tokio::sync::watch::Receiver;
@@ -73,11 +73,16 @@ pub(crate) trait LeaseCommand: Send + Sized {
         ""
     }
 
+    /// How long the command may wait for others, to share their log entry.
+    fn max_commit_delay(&self) -> Result<Duration, BadField> {
+        Ok(Duration::ZERO)
+    }
+
     /// Checks the fields.
     fn decode(self, pipeline: &Pipeline, context: &Context) -> Result<Command, BadField>;
 
-    /// Builds the response. Returns `None` if `answer` belongs to another kind of command.
-    fn encode(answer: &Answer, revision: Revision) -> Option<Self::Response>;
+    /// Builds the response. Returns `None` if `outcome` belongs to another kind of command.
+    fn encode(outcome: &Outcome) -> Option<Self::Response>;
 }
 
 /// The handles and settings that all calls use.
@@ -114,11 +119,12 @@ impl Pipeline {
     ) -> Result<C::Response, Problem> {
         let began = self.node.runtime().now();
         let outcome = match self.before_log(&context, request) {
-            Ok(command) => self.commit(&context, command).await,
+            Ok((command, delay)) => self.commit_within(&context, command, delay).await,
             Err(problem) => Err(problem),
         };
+        let took = latency(self.node.runtime().now() - began, outcome.as_ref().ok());
         let answer = outcome.and_then(|outcome| encode::<C>(&outcome));
-        self.count(&context, &C::RPC, answer.as_ref().err(), self.node.runtime().now() - began);
+        self.count(&context, &C::RPC, answer.as_ref().err(), took);
         answer
     }
 
@@ -138,15 +144,16 @@ impl Pipeline {
         answer
     }
 
-    /// Admits a request, checks its fields, and builds its command. This is synchronous, so that
-    /// one request of a session cannot make the others wait.
+    /// Admits a request, and checks its fields. Returns its command and its maximum commit delay.
+    /// This is synchronous, so that one request of a session cannot make the others wait.
     pub(crate) fn before_log<C: LeaseCommand>(
         &self,
         context: &Context,
         request: C,
-    ) -> Result<Command, Problem> {
+    ) -> Result<(Command, Duration), Problem> {
         self.admission.admit(context, &C::RPC, request.name(), C::POLICY)?;
-        Ok(request.decode(self, context)?)
+        let max_commit_delay = request.max_commit_delay()?;
+        Ok((request.decode(self, context)?, max_commit_delay))
     }
 
     /// Sends one command through the log, and its outcome through [`Self::after_log`].
@@ -155,8 +162,18 @@ impl Pipeline {
         context: &Context,
         command: Command,
     ) -> Result<Outcome, Problem> {
+        self.commit_within(context, command, Duration::ZERO).await
+    }
+
+    async fn commit_within(
+        &self,
+        context: &Context,
+        command: Command,
+        max_commit_delay: Duration,
+    ) -> Result<Outcome, Problem> {
         let by_token = renewed_by_token(&command);
-        let outcome = self.node.propose(context.source(), command)?.await?;
+        let outcome =
+            self.node.propose_within(context.source(), command, max_commit_delay)?.await?;
         self.after_log(context, outcome, by_token, 0, |_, _| {}).await
     }
 
@@ -275,6 +292,12 @@ impl Pipeline {
     }
 }
 
+/// The latency of a request for the metrics. It leaves out the commit delay, which the client has
+/// asked for.
+pub(crate) fn latency(took: Duration, outcome: Option<&Outcome>) -> Duration {
+    took.saturating_sub(Duration::from_micros(outcome.map_or(0, |it| it.commit_delay_us)))
+}
+
 /// Redacts a refusal's details about a lease that the client may not inspect.
 pub(crate) fn redact_other_lease(context: &Context, mut refusal: Refusal) -> Refusal {
     let is_hidden = |resource: &ResourceName| !context.may(Permission::Inspect, resource.as_str());
@@ -307,7 +330,7 @@ fn claims_in(answer: &mut Answer) -> impl Iterator<Item = (usize, &mut ClaimAnsw
 
 /// Builds the response to a command from an outcome that has passed through `after_log`.
 pub(crate) fn encode<C: LeaseCommand>(outcome: &Outcome) -> Result<C::Response, Problem> {
-    C::encode(&outcome.answer, outcome.revision).ok_or_else(|| unexpected(&outcome.answer))
+    C::encode(outcome).ok_or_else(|| unexpected(&outcome.answer))
 }
 
 /// The error for a result that does not match its command. Only a bug causes it.

@@ -137,7 +137,7 @@ impl Locks for Etcd {
         }
     }
 
-    async fn renew(&self, held: &[Held]) -> Result<RenewSummary, OpError> {
+    async fn renew(&self, held: &[Held], _: Duration) -> Result<RenewSummary, OpError> {
         let mut alive = self.alive.lock().await;
         let (keeper, answers) = &mut *alive;
         keeper.keep_alive().await.map_err(|_| FAILED)?;
@@ -146,7 +146,7 @@ impl Locks for Etcd {
         // If a lease has ended, its response has a ttl of zero.
         let count = held.len() as u64;
         let (ok, lost) = if valid_for.is_zero() { (0, count) } else { (count, 0) };
-        Ok(RenewSummary { ok, lost, valid_for })
+        Ok(RenewSummary { ok, lost, valid_for, commit_delay: Duration::ZERO })
     }
 
     async fn release(&self, _resource: &str, held: Held) -> Result<(), OpError> {

@@ -125,8 +125,9 @@ impl Locks for Redlock {
         Err(if granted { TOO_LATE } else { HELD })
     }
 
-    async fn renew(&self, held: &[Held]) -> Result<RenewSummary, OpError> {
-        let mut renewed = RenewSummary { ok: 0, lost: 0, valid_for: Duration::MAX };
+    async fn renew(&self, held: &[Held], _: Duration) -> Result<RenewSummary, OpError> {
+        let mut renewed =
+            RenewSummary { ok: 0, lost: 0, valid_for: Duration::MAX, commit_delay: Duration::ZERO };
         for Held { resource, value, ttl } in held {
             let mut command = redis::cmd("EVALSHA");
             let milliseconds = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);

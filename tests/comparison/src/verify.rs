@@ -71,7 +71,7 @@ async fn check_renewal<L: Locks>(links: &[L], asked: &AtomicU64) -> Result<(), S
     let resource = "verify/renews";
     let claim = lock_request(resource, asked.fetch_add(1, Ordering::Relaxed), Duration::ZERO);
     let held = links[0].acquire(claim).await.map_err(|why| format!("nobody held it: {why:?}"))?;
-    let renewed = links[0].renew(std::slice::from_ref(&held)).await;
+    let renewed = links[0].renew(std::slice::from_ref(&held), Duration::ZERO).await;
     let renewed = renewed.map_err(|why| format!("it was held, and not renewed: {why:?}"))?;
     if (renewed.ok, renewed.lost) != (1, 0) {
         return Err(format!("it was held, and one renewal made {renewed:?}"));

@@ -171,7 +171,11 @@ fn acquire(number: u64) -> Command {
 }
 
 fn renew(lease: &pb::Lease) -> Command {
-    Command::Renew(pb::RenewRequest { tokens: vec![lease.token], request_ids: Vec::new() })
+    Command::Renew(pb::RenewRequest {
+        tokens: vec![lease.token],
+        request_ids: Vec::new(),
+        max_commit_delay: None,
+    })
 }
 
 fn release(lease: &pb::Lease) -> Command {

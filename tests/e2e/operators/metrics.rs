@@ -3,9 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use leasehold_api::pb::lease::v1::{GetRequest, RenewRequest};
+use leasehold_api::pb::lease::v1::session_request::Command;
+use leasehold_api::pb::lease::v1::session_response::Message;
+use leasehold_api::pb::lease::v1::{GetRequest, RenewRequest, RenewResponse, SessionRequest};
+use leasehold_api::{COMMIT_DELAY_MAX, duration_from_std, std_from_duration};
 use leasehold_testkit::{Daemon, free_address};
 
 use super::{move_store_to_small_disk, run, run_ok, wait_until_unreachable};
@@ -102,7 +105,8 @@ async fn renew_late(cluster: &Cluster) {
             left.is_none_or(|left| (left.seconds, left.nanos) < (2, 800_000_000)).then_some(())
         };
         eventually("the last third of the ttl", is_late).await;
-        let renew = RenewRequest { tokens: vec![lease.token], request_ids: vec![] };
+        let renew =
+            RenewRequest { tokens: vec![lease.token], request_ids: vec![], max_commit_delay: None };
         client.renew(renew).await.ok()?;
         (scrape(cluster)["renewals_total{late=true}"] > 0.0).then_some(())
     };
@@ -118,6 +122,32 @@ async fn start_group(cluster: &Cluster) -> [String; 2] {
     let output = cluster.cli(&[&join[..], &["--timeout=1m"]].concat()).await;
     assert!(output.status.success(), "{output:?}");
     [shard, text(&output)].map(|it| it.split_whitespace().next().unwrap().to_owned())
+}
+
+#[tokio::test]
+async fn the_commit_delay_of_a_renewal_does_not_count_as_request_latency() {
+    let (node_config, store_config) = (HTTP.to_owned(), HTTP.to_owned());
+    let options = Options { node_config, store_config, ..Options::default() };
+    let cluster = Cluster::start_with(1, options).await;
+    let mut client = cluster.lease_client(0);
+    let max_commit_delay = Some(duration_from_std(COMMIT_DELAY_MAX));
+    let renew = RenewRequest { tokens: vec![1], request_ids: vec![], max_commit_delay };
+    let began = Instant::now();
+    let unary = client.renew(renew.clone()).await.unwrap().into_inner();
+    let request = SessionRequest { attempt: 1, command: Some(Command::Renew(renew)) };
+    let mut session =
+        client.session(futures_util::stream::iter([request])).await.unwrap().into_inner();
+    let streamed = loop {
+        if let Some(Message::Renewed(it)) = session.message().await.unwrap().unwrap().message {
+            break it;
+        }
+    };
+    let took = began.elapsed();
+    let delay = |it: RenewResponse| std_from_duration("delay", &it.commit_delay.unwrap()).unwrap();
+    let rest = took - delay(unary) - delay(streamed);
+    let all = scrape(&cluster);
+    assert_eq!(all["request_seconds_count{method=Renew}"], 2.0);
+    assert!(all["request_seconds_sum{method=Renew}"] <= rest.as_secs_f64(), "{rest:?}: {all:?}");
 }
 
 #[tokio::test]

@@ -87,8 +87,13 @@ fn table(leases: &Leases) -> Vec<Case> {
         rows.push(Case { method: format!("{service}/{method}"), is_for_store, message, needs });
     };
     let (resource, token) = (owned.resource.clone(), owned.token);
-    let renew =
-        |token| Command::Renew(pb::RenewRequest { tokens: vec![token], request_ids: vec![] });
+    let renew = |token| {
+        Command::Renew(pb::RenewRequest {
+            tokens: vec![token],
+            request_ids: vec![],
+            max_commit_delay: None,
+        })
+    };
     let release = pb::ReleaseRequest {
         resource: resource.clone(),
         token,

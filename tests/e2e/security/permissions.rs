@@ -123,7 +123,11 @@ async fn a_token_is_public_but_a_request_id_is_a_secret_credential() {
     };
     let refused = bob.release(release.clone()).await.unwrap_err();
     assert_eq!((refused.code(), &*reason(&refused)), (Code::PermissionDenied, "NOT_OWNER"));
-    let by_token = pb::RenewRequest { tokens: vec![lease.token], request_ids: Vec::new() };
+    let by_token = pb::RenewRequest {
+        tokens: vec![lease.token],
+        request_ids: Vec::new(),
+        max_commit_delay: None,
+    };
     let renewed = bob.renew(by_token.clone()).await.unwrap().into_inner();
     let Some(pb::renew_result::Result::Refused(no)) = &renewed.results[0].result else {
         panic!("{renewed:?}")
@@ -153,7 +157,11 @@ async fn a_token_is_public_but_a_request_id_is_a_secret_credential() {
         assert_eq!(secrets.collect::<Vec<_>>(), expected);
     }
     // Any client that knows the request id can renew, for example after a certificate rotation.
-    let by_id = pb::RenewRequest { tokens: vec![], request_ids: vec![request.request_id.clone()] };
+    let by_id = pb::RenewRequest {
+        tokens: vec![],
+        request_ids: vec![request.request_id.clone()],
+        max_commit_delay: None,
+    };
     let renewed = bob.renew(by_id).await.unwrap().into_inner();
     assert!(matches!(renewed.results[0].result, Some(pb::renew_result::Result::Claim(_))));
     let cancel = pb::CancelRequest {
@@ -404,7 +412,11 @@ async fn limits_apply_per_client() {
     assert_eq!(reason(&refused), "TOO_MANY_REQUESTS");
     bob.get(get).await.unwrap();
     let lease = granted.lease.unwrap();
-    let renew = pb::RenewRequest { tokens: vec![lease.token], request_ids: Vec::new() };
+    let renew = pb::RenewRequest {
+        tokens: vec![lease.token],
+        request_ids: Vec::new(),
+        max_commit_delay: None,
+    };
     ann.renew(renew).await.expect("renewals do not count");
 
     let store = |client: &str| {

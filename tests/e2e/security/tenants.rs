@@ -67,7 +67,11 @@ async fn an_operator_lists_the_claims_of_a_compromised_principal_and_blocks_its_
     };
     retry_until_definite(async || bob.cancel(cancel.clone()).await).await.unwrap();
     let waiter = pb::AcquireRequest { wait: Some(TTL.try_into().unwrap()), ..slot() };
-    let renew = pb::RenewRequest { tokens: vec![], request_ids: vec![waiter.request_id.clone()] };
+    let renew = pb::RenewRequest {
+        tokens: vec![],
+        request_ids: vec![waiter.request_id.clone()],
+        max_commit_delay: None,
+    };
     on_session(&mut bob, Command::Acquire(Box::new(waiter))).await;
     // Renews the waiting claim, because it expires after 30 s and the commands can take longer on a
     // busy machine.
@@ -166,7 +170,8 @@ async fn a_guessed_token_does_not_reveal_names_without_the_inspect_permission() 
         }
     }
     let mut bob = LeaseServiceClient::new(channel(&files.connector("bob"), cluster.address(0)));
-    let renew = pb::RenewRequest { tokens: vec![token], request_ids: Vec::new() };
+    let renew =
+        pb::RenewRequest { tokens: vec![token], request_ids: Vec::new(), max_commit_delay: None };
     let (renewed, mut session) = on_session(&mut bob, Command::Renew(renew)).await;
     owner
         .cancel(pb::CancelRequest { request_id, work_stopped: false, is_abandoned: false })

@@ -240,7 +240,7 @@ impl Harness {
                     assert_eq!(reported.granted, Some(*token), "released another claim's lease");
                     assert!(reported.lost, "released while it is said to be held");
                 }
-                Command::Renew(_) | Command::Cancel { .. } => {}
+                Command::Renew(..) | Command::Cancel { .. } => {}
             }
             self.open.push(PendingRequest { number, sent, command });
         }
@@ -261,10 +261,11 @@ impl Harness {
                     Err(problem) => Reply::Failed { problem, retry_after },
                 }
             }
-            (NodeMessage::Expected(items), Command::Renew(requests)) => {
+            (NodeMessage::Expected(items), Command::Renew(requests, _)) => {
                 let items = items.iter().copied().cycle().zip(requests);
                 Reply::Renewed(
                     items.map(|(item, request)| self.prove(&item, request, sent)).collect(),
+                    Duration::ZERO,
                 )
             }
             (NodeMessage::Expected(_), _) => Reply::Released { was_held: true },

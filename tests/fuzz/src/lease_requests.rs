@@ -126,7 +126,7 @@ fn renew(raw: pb::RenewRequest) {
     };
     let tokens = checked.tokens.iter().map(|token| token.get()).collect();
     let ids = checked.requests.iter().map(|id| id.as_bytes().to_vec().into()).collect();
-    assert_eq!(pb::RenewRequest { tokens, request_ids: ids }, raw);
+    assert_eq!(pb::RenewRequest { tokens, request_ids: ids, ..raw }, raw);
 }
 
 fn release(raw: pb::ReleaseRequest) {

@@ -7,7 +7,7 @@ use leasehold_api::pb::lease::v1::session_request::Command as Wire;
 use leasehold_api::pb::lease::v1::session_response::Message;
 use leasehold_api::{
     CheckedCancel, CheckedRelease, Failure, Problem, acquire_from_wire, claim_from_answer,
-    renew_from_wire,
+    duration_from_std, max_commit_delay_from_wire, renew_from_wire,
 };
 use leasehold_client::fuzz::{Command, NodeMessage, Reply, node_message, request};
 use leasehold_types::{Caller, ClaimAnswer, Fault, Refusal, Standing};
@@ -27,9 +27,9 @@ pub fn check(bytes: &[u8]) {
 fn check_request(raw: pb::SessionRequest) {
     let command = match raw.command.clone() {
         Some(Wire::Acquire(raw)) => acquire_from_wire(*raw, Caller::NODE).map(Command::Acquire),
-        Some(Wire::Renew(raw)) => {
-            renew_from_wire(raw, Caller::NODE).map(|renew| Command::Renew(renew.requests))
-        }
+        Some(Wire::Renew(raw)) => max_commit_delay_from_wire(&raw).and_then(|delay| {
+            renew_from_wire(raw, Caller::NODE).map(|renew| Command::Renew(renew.requests, delay))
+        }),
         Some(Wire::Release(raw)) => CheckedRelease::try_from(raw).map(
             |CheckedRelease { resource, token, work_stopped, is_abandoned }| Command::Release {
                 resource,
@@ -55,6 +55,7 @@ fn check_request(raw: pb::SessionRequest) {
         // The client renews only by request ids, and can encode a duration in another way.
         (Some(Wire::Renew(sent)), Some(Wire::Renew(raw))) => {
             assert_eq!(sent.request_ids, raw.request_ids);
+            assert_eq!(max_commit_delay_from_wire(&sent), max_commit_delay_from_wire(&raw));
         }
         (Some(Wire::Acquire(sent)), _) => {
             assert_eq!(acquire_from_wire(*sent, Caller::NODE).map(Command::Acquire), Ok(command));
@@ -97,14 +98,15 @@ pub(crate) fn to_wire(answer: &Reply) -> Message {
         Reply::Acquired(claim) => {
             Message::Acquired(pb::SessionAcquired { claim: standing(claim), revision: 1 })
         }
-        Reply::Renewed(items) => {
+        Reply::Renewed(items, delay) => {
             let result = |item: &Result<ClaimAnswer, Problem>| match item {
                 Ok(claim) => pb::renew_result::Result::Claim(claim_from_answer(claim)),
                 Err(no) => pb::renew_result::Result::Refused(Failure::from(no).into()),
             };
             let results =
                 items.iter().map(|item| pb::RenewResult { result: Some(result(item)) }).collect();
-            Message::Renewed(pb::RenewResponse { results, revision: 1 })
+            let commit_delay = Some(duration_from_std(*delay));
+            Message::Renewed(pb::RenewResponse { results, revision: 1, commit_delay })
         }
         Reply::Released { was_held } => {
             Message::Released(pb::ReleaseResponse { was_held: *was_held, revision: 1 })

@@ -633,6 +633,11 @@ pub struct RenewRequest {
     /// its Acquire was answered. Until then the cluster may not know the id, and the result is ENDED.
     #[prost(bytes = "bytes", repeated, tag = "2")]
     pub request_ids: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// How long the node may delay this renewal, so that it shares a log entry with other requests. The node uses at most
+    /// 250 ms. For a routine renewal, send a hundredth of the shortest ttl, and add it to your timeout. Absent or 0: no delay.
+    /// Leave it out for a retry, for a late renewal, and for a waiting claim that may be marked as disconnected.
+    #[prost(message, optional, tag = "3")]
+    pub max_commit_delay: ::core::option::Option<::prost_types::Duration>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RenewResponse {
@@ -642,6 +647,9 @@ pub struct RenewResponse {
     /// The revision just after this request.
     #[prost(uint64, tag = "2")]
     pub revision: u64,
+    /// How much of `max_commit_delay` the node has used. Subtract it from a measured round trip. Absent: no delay.
+    #[prost(message, optional, tag = "3")]
+    pub commit_delay: ::core::option::Option<::prost_types::Duration>,
 }
 /// The result for one item of a Renew.
 #[derive(Clone, PartialEq, ::prost::Message)]

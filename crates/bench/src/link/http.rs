@@ -69,7 +69,12 @@ impl Http {
         let valid = leases.filter_map(|it| it.valid_for.strip_suffix('s')?.parse().ok());
         let valid: Vec<_> = valid.map(Duration::from_secs_f64).collect();
         let (ok, valid_for) = (valid.len() as u64, valid.into_iter().min().unwrap_or_default());
-        Ok(RenewSummary { ok, lost: tokens.len() as u64 - ok, valid_for })
+        Ok(RenewSummary {
+            ok,
+            lost: tokens.len() as u64 - ok,
+            valid_for,
+            commit_delay: Duration::ZERO,
+        })
     }
 
     pub(super) async fn release(&self, resource: &str, token: u64) -> Result<(), OpError> {

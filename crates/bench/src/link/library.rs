@@ -1,6 +1,7 @@
 //! Sends the load through the client library, as an application would.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use leasehold_client::{Client, LeaseGuard};
 
@@ -14,10 +15,8 @@ impl Locks for Client {
         acquired.map(Arc::new).map_err(|error| OpError(error.reason()))
     }
 
-    async fn renew(&self, _: &[Self::Held]) -> Result<RenewSummary, OpError> {
-        unreachable!(
-            "`Settings::check` refuses workloads that renew, because the library does that"
-        )
+    async fn renew(&self, _: &[Self::Held], _: Duration) -> Result<RenewSummary, OpError> {
+        unreachable!("no workload renews over the library, because the library does that itself")
     }
 
     async fn release(&self, _: &str, held: Self::Held) -> Result<(), OpError> {

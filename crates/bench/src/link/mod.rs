@@ -14,6 +14,7 @@ pub(crate) mod wire;
 
 use std::time::Duration;
 
+use leasehold_api::duration_from_std;
 use leasehold_api::pb::lease::v1::session_request::Command;
 use leasehold_api::pb::lease::v1::session_response::Message;
 use leasehold_api::pb::lease::v1::{ReleaseRequest, RenewRequest};
@@ -64,8 +65,10 @@ impl Locks for Link {
         }
     }
 
-    async fn renew(&self, tokens: &[u64]) -> Result<RenewSummary, OpError> {
-        let request = RenewRequest { tokens: tokens.to_vec(), request_ids: Vec::new() };
+    async fn renew(&self, tokens: &[u64], delay: Duration) -> Result<RenewSummary, OpError> {
+        let max_commit_delay = (!delay.is_zero()).then(|| duration_from_std(delay));
+        let request =
+            RenewRequest { tokens: tokens.to_vec(), request_ids: Vec::new(), max_commit_delay };
         match self {
             Self::Session(session) => match session.send_command(Command::Renew(request)).await? {
                 Message::Renewed(answer) => Ok(answer.into()),

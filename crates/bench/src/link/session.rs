@@ -201,7 +201,11 @@ async fn keep_alive(shared: Weak<Shared>, every: Duration) {
         let Some(outgoing) = outgoing else { continue };
         for some in waiting.chunks(RENEW_ITEMS_MAX) {
             let attempt = shared.next_attempt.fetch_add(1, Ordering::Relaxed);
-            let renew = RenewRequest { tokens: Vec::new(), request_ids: some.to_vec() };
+            let renew = RenewRequest {
+                tokens: Vec::new(),
+                request_ids: some.to_vec(),
+                max_commit_delay: None,
+            };
             let command = Some(Command::Renew(renew));
             if outgoing.send(SessionRequest { attempt, command }).await.is_err() {
                 break;

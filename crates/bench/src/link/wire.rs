@@ -46,7 +46,8 @@ impl From<RenewResponse> for RenewSummary {
             let validity = std_from_duration("valid_for", &lease.valid_for.unwrap_or_default());
             valid_for = valid_for.min(validity.unwrap_or_default());
         }
-        Self { ok, lost: all - ok, valid_for }
+        let delay = std_from_duration("commit_delay", &answer.commit_delay.unwrap_or_default());
+        Self { ok, lost: all - ok, valid_for, commit_delay: delay.unwrap_or_default() }
     }
 }
 

@@ -67,7 +67,7 @@ async fn renew_once_more(holder: &Holder, recorder: &Recorder) -> HashMap<u64, D
     let mut deadlines = HashMap::new();
     for some in holder.held.chunks(RENEW_ITEMS_MAX) {
         let sent = holder.client.clock.now();
-        let renewed = holder.client.link.renew(some).await;
+        let renewed = holder.client.link.renew(some, Duration::ZERO).await;
         let took = holder.client.clock.now() - sent;
         let outcome = match renewed {
             Ok(renewed) if renewed.lost == 0 => {

@@ -2,11 +2,13 @@
 //! do.
 //!
 //! The `acquire` row shows the latency of acquiring the leases. The `renew` row counts each renewed
-//! lease once, and its latency starts when the renewal was due. The `lease` row shows how many
-//! leases are still held at the end and how many are `lost`. The `renew_before` row counts the
-//! renewals during the acquire phase.
+//! lease once. Its latency starts when the renewal was due, and leaves out the commit delay. The
+//! `lease` row shows how many leases are still held at the end and how many are `lost`. The
+//! `renew_before` row counts the renewals during the acquire phase.
 
 use std::sync::Arc;
+
+use leasehold_api::routine_commit_delay;
 
 use super::renew::{LOST, acquire_all, release_all};
 use crate::error::Error;
@@ -21,6 +23,7 @@ pub(super) async fn run(run: &Run) -> Result<Vec<Row>, Error> {
     drop(shown);
     let window = run.window();
     let (end, every, clients) = (window.end, run.settings.ttl / 3, holders.len() as u32);
+    let delay = routine_commit_delay(run.settings.ttl);
     let keeping = Arc::new(Recorder::within(window));
     let shown = run.show(": renewing the leases", &keeping);
     let renewing = holders.into_iter().zip(0..).map(|(holder, at)| {
@@ -30,7 +33,7 @@ pub(super) async fn run(run: &Run) -> Result<Vec<Row>, Error> {
             let mut due = holder.client.clock.now() + every * at / clients;
             while due < end {
                 holder.client.clock.until(due).await;
-                holder.renew("renew", due, &recorder).await;
+                holder.renew_within(delay, "renew", due, &recorder).await;
                 due += every;
             }
             holder.client.clock.until(end).await;

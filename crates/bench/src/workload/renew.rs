@@ -97,12 +97,7 @@ async fn hold<L: Locks>(
             holder.renew("renew_before", sent, &recorder).await;
             due = sent + interval;
         }
-        let acquired = holder.client.acquire(&resource, Duration::ZERO).await;
-        holder.client.record(&recorder, "acquire", sent, &acquired);
-        if let Ok(held) = acquired {
-            holder.resources.push(resource);
-            holder.held.push(held);
-        }
+        holder.acquire(resource, &recorder).await;
     }
     let mut others = pin!(barrier.wait());
     loop {
@@ -118,13 +113,36 @@ async fn hold<L: Locks>(
 }
 
 impl<L: Locks> Holder<L> {
+    /// Acquires one more lease. A failure is only recorded.
+    pub(super) async fn acquire(&mut self, resource: String, recorder: &Recorder) {
+        let sent = self.client.clock.now();
+        let acquired = self.client.acquire(&resource, Duration::ZERO).await;
+        self.client.record(recorder, "acquire", sent, &acquired);
+        if let Ok(held) = acquired {
+            self.resources.push(resource);
+            self.held.push(held);
+        }
+    }
+
     /// Renews all leases in as few messages as possible. The latency counts from `due`.
     pub(super) async fn renew(&self, measure: &'static str, due: Duration, recorder: &Recorder) {
+        self.renew_within(Duration::ZERO, measure, due, recorder).await;
+    }
+
+    /// Like [`Self::renew`], but allows a commit delay, which does not count as latency.
+    pub(super) async fn renew_within(
+        &self,
+        max_commit_delay: Duration,
+        measure: &'static str,
+        due: Duration,
+        recorder: &Recorder,
+    ) {
         for some in self.held.chunks(RENEW_ITEMS_MAX) {
-            let renewed = self.client.link.renew(some).await;
+            let renewed = self.client.link.renew(some, max_commit_delay).await;
             let took = self.client.clock.now().saturating_sub(due);
             match renewed {
                 Ok(renewed) => {
+                    let took = took.saturating_sub(renewed.commit_delay);
                     recorder.record_many(measure, OK, due, took, renewed.ok);
                     recorder.record_many(measure, LOST, due, took, renewed.lost);
                 }

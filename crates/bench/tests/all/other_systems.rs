@@ -48,12 +48,17 @@ impl Locks for InMemoryLock {
         grant.await.map_err(|_| OpError("GONE"))
     }
 
-    async fn renew(&self, held: &[()]) -> Result<RenewSummary, OpError> {
+    async fn renew(&self, held: &[()], _: Duration) -> Result<RenewSummary, OpError> {
         tokio::task::yield_now().await;
         if !held.is_empty() {
             self.renewed.notify_one();
         }
-        Ok(RenewSummary { ok: held.len() as u64, lost: 0, valid_for: Duration::MAX })
+        Ok(RenewSummary {
+            ok: held.len() as u64,
+            lost: 0,
+            valid_for: Duration::MAX,
+            commit_delay: Duration::ZERO,
+        })
     }
 
     async fn release(&self, _resource: &str, (): ()) -> Result<(), OpError> {

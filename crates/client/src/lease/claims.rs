@@ -67,6 +67,8 @@ struct IndexedClaim {
 #[derive(Debug)]
 struct Attempt {
     sent_at: Duration,
+    /// How long the node may delay a renewal. The timeout begins after that.
+    max_commit_delay: Duration,
     timeout: Duration,
     to_send: MessageKind,
     about: Vec<(ClaimKey, RequestId)>,
@@ -246,7 +248,7 @@ impl Claims {
     /// it has not timed out.
     pub fn describe_slowness(&self, address: &Address, numbers: Range<u64>) -> Option<String> {
         let (_, oldest) = self.attempts.pending_in(numbers).next()?;
-        let waited = self.at - oldest.sent_at;
+        let waited = self.at.saturating_sub(oldest.sent_at + oldest.max_commit_delay);
         (waited >= oldest.timeout).then(|| self.timeouts.describe(address, waited))
     }
 
@@ -284,7 +286,10 @@ impl Claims {
         let Some(answered) = self.attempts.complete(number) else { return };
         let is_definite = answer.fault().is_none();
         if is_definite {
-            self.timeouts.record_round_trip(self.at - answered.about.sent_at, self.at);
+            // The commit delay is no latency, like QUIC's acknowledgment delay (RFC 9002, 5.3).
+            let delay = if let Reply::Renewed(_, delay) = answer { delay } else { Duration::ZERO };
+            let round_trip = (self.at - answered.about.sent_at).saturating_sub(delay);
+            self.timeouts.record_round_trip(round_trip, self.at);
         }
         let current_stream_range = self.attempts.current_stream_range();
         if current_stream_range.contains(&number) {
@@ -431,13 +436,13 @@ impl Claims {
         let about: Vec<_> =
             keys.iter().filter_map(|key| Some((*key, self.entries.get(key)?.request))).collect();
         let ids = about.iter().map(|(_, request)| *request).collect();
-        let number = self.open(MessageKind::Renew, about, now);
+        let claims = keys.iter().filter_map(|key| Some(&self.entries.get(key)?.claim));
+        let delay = claims.map(|it| it.max_commit_delay(self.at, &now)).min().unwrap_or_default();
+        let number = self.open(MessageKind::Renew, about, delay, now);
         for key in keys {
-            self.update_claim(*key, now, |claim, step| {
-                claim.begin_attempt(number, step);
-            });
+            self.update_claim(*key, now, |claim, step| claim.begin_renewal(number, delay, step));
         }
-        (number, Command::Renew(ids))
+        (number, Command::Renew(ids, delay))
     }
 
     fn send_unbatched(
@@ -447,7 +452,7 @@ impl Claims {
         now: Reading,
     ) -> Option<(u64, Command)> {
         let request = self.entries.get(&key)?.request;
-        let number = self.open(to_send, vec![(key, request)], now);
+        let number = self.open(to_send, vec![(key, request)], Duration::ZERO, now);
         let mut command = None;
         self.update_claim(key, now, |claim, step| command = claim.begin_attempt(number, step));
         command.map(|command| (number, command))
@@ -459,6 +464,7 @@ impl Claims {
         &mut self,
         to_send: MessageKind,
         about: Vec<(ClaimKey, RequestId)>,
+        max_commit_delay: Duration,
         now: Reading,
     ) -> u64 {
         let left = about
@@ -470,8 +476,8 @@ impl Claims {
             .filter(|left| to_send == MessageKind::Renew && !left.is_zero())
             .min();
         let timeout = self.timeouts.next_timeout(left.unwrap_or(Duration::MAX));
-        let sent_at = self.at;
-        self.attempts.open(now, sent_at + timeout, Attempt { sent_at, timeout, to_send, about })
+        let attempt = Attempt { sent_at: self.at, max_commit_delay, timeout, to_send, about };
+        self.attempts.open(now, self.at + max_commit_delay + timeout, attempt)
     }
 
     fn on_timeout(&mut self, number: u64, now: Reading) {
@@ -581,7 +587,7 @@ fn split_per_claim(
             return ((0..count).map(|_| Item::Problem(problem.clone())).collect(), retry_after);
         }
         (MessageKind::Acquire, Reply::Acquired(claim)) => vec![Item::Claim(claim)],
-        (MessageKind::Renew, Reply::Renewed(results)) if results.len() == count => results
+        (MessageKind::Renew, Reply::Renewed(results, _)) if results.len() == count => results
             .into_iter()
             .map(|result| result.map_or_else(Item::Problem, Item::Claim))
             .collect(),

@@ -12,8 +12,8 @@ use std::time::Duration;
 pub enum Command {
     /// Claims a resource, or retries an unanswered claim.
     Acquire(Acquire),
-    /// Renews claims, by their request ids.
-    Renew(Vec<RequestId>),
+    /// Renews claims, by their request ids. The duration is the maximum commit delay.
+    Renew(Vec<RequestId>, Duration),
     /// Releases a lease.
     Release {
         /// The leased resource.
@@ -41,8 +41,9 @@ pub enum Command {
 pub enum Reply {
     /// Response to [`Command::Acquire`].
     Acquired(ClaimAnswer),
-    /// Response to [`Command::Renew`], with one result for each claim.
-    Renewed(Vec<Result<ClaimAnswer, Problem>>),
+    /// Response to [`Command::Renew`], with one result for each claim, and the commit delay that
+    /// the node has used.
+    Renewed(Vec<Result<ClaimAnswer, Problem>>, Duration),
     /// Response to [`Command::Release`].
     Released {
         /// False when the lease had ended before.
@@ -79,7 +80,7 @@ impl Reply {
         };
         match self {
             Self::Failed { problem, .. } => Some(problem).filter(is_error),
-            Self::Renewed(results) => {
+            Self::Renewed(results, _) => {
                 results.iter().filter_map(|it| it.as_ref().err()).find(is_error)
             }
             _ => None,

@@ -131,6 +131,7 @@ impl Client {
         let request = pb::RenewRequest {
             tokens: tokens.iter().map(|token| token.get()).collect(),
             request_ids: request_ids.iter().copied().map(id_to_wire).collect(),
+            max_commit_delay: None,
         };
         let call =
             self.ask(Purpose::Claim, request, |mut to, it| async move { to.renew(it).await });

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::{
-    Failure, Problem, answer_from_claim, duration_from_ms, id_to_wire, kind_to_wire,
-    std_from_duration,
+    Failure, Problem, answer_from_claim, duration_from_ms, duration_from_std, id_to_wire,
+    kind_to_wire, std_from_duration,
 };
 use leasehold_types::{
     Acquire, Address, BadField, ClaimAnswer, ClaimOptions, ClusterId, FencingToken, GrantProof,
@@ -44,9 +44,10 @@ pub(crate) fn request(attempt: u64, command: Command) -> pb::SessionRequest {
     use pb::session_request::Command as Wire;
     let command = match command {
         Command::Acquire(acquire) => Wire::Acquire(Box::new(acquire_to_wire(&acquire))),
-        Command::Renew(requests) => Wire::Renew(pb::RenewRequest {
+        Command::Renew(requests, delay) => Wire::Renew(pb::RenewRequest {
             tokens: Vec::new(),
             request_ids: requests.into_iter().map(id_to_wire).collect(),
+            max_commit_delay: (!delay.is_zero()).then(|| duration_from_std(delay)),
         }),
         Command::Release { resource, token, work_stopped, is_abandoned } => {
             Wire::Release(pb::ReleaseRequest {
@@ -123,7 +124,8 @@ pub(crate) fn node_message(response: pb::SessionResponse) -> Result<NodeMessage,
             Reply::Acquired(answer_from_claim(&raw.claim.unwrap_or_default())?)
         }
         Message::Renewed(raw) => {
-            Reply::Renewed(raw.results.into_iter().map(renewed).collect::<Result<_, _>>()?)
+            let delay = std_from_duration("commit_delay", &raw.commit_delay.unwrap_or_default())?;
+            Reply::Renewed(raw.results.into_iter().map(renewed).collect::<Result<_, _>>()?, delay)
         }
         Message::Released(raw) => Reply::Released { was_held: raw.was_held },
         Message::Cancelled(raw) => Reply::Cancelled { was_live: raw.was_live },

@@ -15,9 +15,12 @@ use leasehold_types::{
     HeldBy, Holder, LeaseTtl, Refusal, RequestId, ResourceName, Standing, WaitLimit,
 };
 
+use super::support::ms;
 use super::support::plain::{SequentialRandom, at};
 
 const TTL: u64 = 9_000;
+/// The maximum commit delay of a routine renewal.
+const DELAY: u64 = TTL / 100;
 const KEY: ClaimKey = ClaimKey(1);
 
 /// The claims of one client, with a clock that the test sets.
@@ -118,9 +121,17 @@ const WAITING: Standing = Standing::Waiting { place: 1 };
 fn id_of(command: &Command) -> RequestId {
     match command {
         Command::Acquire(ask) => ask.request,
-        Command::Renew(requests) => requests[0],
+        Command::Renew(requests, _) => requests[0],
         Command::Cancel { request, .. } => *request,
         Command::Release { .. } => panic!("a release has no id"),
+    }
+}
+
+/// The retry of a command, which never has a commit delay.
+fn undelayed(command: Command) -> Command {
+    match command {
+        Command::Renew(requests, _) => Command::Renew(requests, Duration::ZERO),
+        other => other,
     }
 }
 
@@ -146,11 +157,11 @@ fn acquired(command: &Command, standing: Standing, valid_for_ms: u64) -> Reply {
 }
 
 fn renewed(command: &Command, standing: Standing, valid_for_ms: u64) -> Reply {
-    Reply::Renewed(vec![Ok(claim(command, standing, valid_for_ms))])
+    Reply::Renewed(vec![Ok(claim(command, standing, valid_for_ms))], Duration::ZERO)
 }
 
 fn not_renewed(refusal: Refusal) -> Reply {
-    Reply::Renewed(vec![Err(Problem::from(refusal))])
+    Reply::Renewed(vec![Err(Problem::from(refusal))], Duration::ZERO)
 }
 
 fn failed(problem: impl Into<Problem>) -> Reply {
@@ -225,8 +236,36 @@ fn a_response_for_another_claim_is_ignored() {
 fn a_lease_is_renewed_by_its_id_after_a_third_of_its_ttl() {
     let mut harness = Harness::holding();
     let (sent_at, (_, command)) = harness.next_message();
-    assert_eq!(command, Command::Renew(vec![RequestId::from_bytes([1; 16])]));
-    assert!((TTL * 9 / 30..=TTL / 3).contains(&sent_at), "{sent_at}");
+    assert_eq!(command, Command::Renew(vec![RequestId::from_bytes([1; 16])], ms(DELAY)));
+    assert!((TTL * 9 / 30..=TTL / 3).contains(&(sent_at + DELAY)), "{sent_at}");
+}
+
+#[test]
+fn a_commit_delay_extends_the_timeout_of_its_renewal_but_is_no_round_trip() {
+    let mut harness = Harness::holding();
+    for _ in 0..3 {
+        let (sent_at, (attempt, command)) = harness.next_message();
+        assert_eq!(harness.at(sent_at + DELAY), []);
+        let results = vec![Ok(claim(&command, held(5), TTL))];
+        harness.answer(attempt, Reply::Renewed(results, ms(DELAY)));
+    }
+    let (sent_at, _) = harness.next_message();
+    let (retried_at, (_, retry)) = harness.next_message();
+    assert_eq!(retried_at - sent_at, DELAY + 200, "the shortest timeout follows the delay");
+    assert!(matches!(retry, Command::Renew(_, Duration::ZERO)), "{retry:?}");
+}
+
+#[test]
+fn an_event_does_not_wait_for_the_commit_delay_of_a_routine_renewal() {
+    let mut harness = Harness::acquiring(60_000);
+    let (attempt, command) = harness.single_message_at(0);
+    harness.answer(attempt, acquired(&command, WAITING, TTL));
+    let (sent_at, (_, routine)) = harness.next_message();
+    assert_eq!(routine, Command::Renew(vec![id_of(&command)], ms(DELAY)));
+    harness.claims.on_marked_disconnected(id_of(&command), harness.now);
+    let (again_at, (_, urgent)) = harness.next_message();
+    assert_eq!(ms(again_at - sent_at), SEND_INTERVAL_MIN);
+    assert_eq!(urgent, Command::Renew(vec![id_of(&command)], Duration::ZERO));
 }
 
 #[test]
@@ -247,7 +286,7 @@ fn renewals_due_at_about_the_same_time_are_batched() {
         harness.answer(attempt, acquired(&command, held(key), TTL));
     }
     let (_, (_, command)) = harness.next_message();
-    let Command::Renew(requests) = command else { panic!("{command:?}") };
+    let Command::Renew(requests, _) = command else { panic!("{command:?}") };
     assert_eq!(requests.len(), 20);
 }
 
@@ -325,7 +364,7 @@ fn a_grant_that_arrives_expired_is_renewed_before_use() {
     let late = acquired(&command, held(6), TTL * 2 / 3);
     assert_eq!(harness.answer(again, late), [], "expired on arrival");
     let (attempt, command) = harness.next_message().1;
-    assert!(matches!(command, Command::Renew(_)));
+    assert!(matches!(command, Command::Renew(..)));
     let changes = harness.answer(attempt, renewed(&command, held(6), TTL));
     assert!(matches!(changes[..], [ClaimEvent::Granted { .. }]));
 }
@@ -403,7 +442,7 @@ fn a_lease_is_lost_if_its_request_id_was_granted_again_with_another_token() {
 
 #[test]
 fn a_renewal_is_retried_after_a_malformed_response() {
-    for reply in [Reply::Renewed(vec![]), Reply::Released { was_held: true }] {
+    for reply in [Reply::Renewed(vec![], Duration::ZERO), Reply::Released { was_held: true }] {
         let mut harness = Harness::holding();
         let (attempt, command) = harness.single_message_at(TTL / 3);
         harness.answer(attempt, reply);
@@ -594,7 +633,7 @@ fn pending_requests_are_resent_immediately_after_a_reconnect() {
     );
     harness.claims.on_stream_opened(Duration::from_secs(60), harness.now);
     let (again, repeated) = harness.single_message_at(sent_at + 10);
-    assert_eq!(repeated, command);
+    assert_eq!(repeated, undelayed(command.clone()));
     assert!(again > lost, "a new attempt");
     assert_eq!(
         harness.answer(lost, renewed(&command, held(5), TTL)),
@@ -611,7 +650,7 @@ fn all_claims_are_renewed_immediately_on_a_new_stream() {
     assert_eq!(harness.at(1_000), [], "nothing is due");
     harness.claims.on_stream_lost(harness.now);
     harness.claims.on_stream_opened(Duration::from_secs(60), harness.now);
-    assert!(matches!(harness.single_message_at(1_000).1, Command::Renew(_)));
+    assert!(matches!(harness.single_message_at(1_000).1, Command::Renew(..)));
 }
 
 #[test]
@@ -644,7 +683,7 @@ fn a_claim_accepted_on_the_old_stream_is_renewed_on_the_new_stream() {
     harness.claims.on_stream_switched(harness.now);
     harness.claims.on_stream_opened(Duration::from_secs(60), harness.now);
     harness.answer(attempt, acquired(&command, WAITING, TTL));
-    assert!(matches!(harness.single_message_at(10).1, Command::Renew(_)));
+    assert!(matches!(harness.single_message_at(10).1, Command::Renew(..)));
 }
 
 #[test]
@@ -711,7 +750,7 @@ fn renewals_have_priority_when_the_send_queue_is_nearly_full() {
     harness.now = at(TTL / 3);
     harness.claims.tick(harness.now);
     let messages = harness.claims.take_messages(harness.now, 1);
-    assert!(matches!(messages[..], [(_, Command::Renew(_))]), "{messages:?}");
+    assert!(matches!(messages[..], [(_, Command::Renew(..))]), "{messages:?}");
     assert_eq!(harness.at(TTL / 3).len(), 8, "the rest follows");
 }
 
@@ -747,7 +786,8 @@ fn renewals_above_the_batch_limit_are_split_into_several_messages() {
         let (attempt, command) = harness.single_message_at(0);
         harness.answer(attempt, acquired(&command, held(key), TTL));
     }
-    let [(_, Command::Renew(first)), (_, Command::Renew(rest))] = &harness.at(TTL / 3)[..] else {
+    let [(_, Command::Renew(first, _)), (_, Command::Renew(rest, _))] = &harness.at(TTL / 3)[..]
+    else {
         panic!("expected two renewals")
     };
     assert_eq!((first.len(), rest.len()), (RENEW_ITEMS_MAX, 1));
@@ -783,7 +823,7 @@ fn a_denial_cancels_an_unsettled_acquire_and_does_not_stop_renewals_or_releases(
     for _renewal_then_release in 0..2 {
         let (attempt, command) = harness.next_message().1;
         harness.answer(attempt, denied());
-        assert_eq!(harness.next_message().1.1, command);
+        assert_eq!(harness.next_message().1.1, undelayed(command));
         harness.claims.finish(KEY, WorkReport::UNUSED, harness.now);
     }
 }
@@ -831,7 +871,8 @@ fn an_unknown_refusal_neither_renews_nor_releases_a_lease() {
     let problem = newer("NOVA", tonic::Code::FailedPrecondition, &[("applied", "no")]);
     let mut harness = Harness::holding();
     let (_, (attempt, _)) = harness.next_message();
-    let changes = harness.answer(attempt, Reply::Renewed(vec![Err(problem.clone())]));
+    let changes =
+        harness.answer(attempt, Reply::Renewed(vec![Err(problem.clone())], Duration::ZERO));
     assert!(matches!(changes[..], [ClaimEvent::ValidityChanged(it)] if it.is_uncertain()));
     assert_eq!(harness.claims.take_failed_renewals(), 1);
     harness.claims.give_up(KEY, harness.now);
@@ -849,7 +890,7 @@ fn an_unknown_end_reason_ends_a_lease_and_a_wait() {
     waiter.answer(attempt, acquired(&command, WAITING, TTL));
     let refuse = |harness: &mut Harness| {
         let (_, (attempt, _)) = harness.next_message();
-        harness.answer(attempt, Reply::Renewed(vec![Err(ended.clone())]))
+        harness.answer(attempt, Reply::Renewed(vec![Err(ended.clone())], Duration::ZERO))
     };
     let loss = [ClaimEvent::Lost(LostReason::NotHolder), ClaimEvent::Over(Ok(false))];
     assert_eq!(refuse(&mut Harness::holding()), loss);

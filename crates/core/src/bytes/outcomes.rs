@@ -7,7 +7,7 @@ use leasehold_types::{ClaimAnswer, LeaseKind, Refusal, Standing};
 
 use crate::bytes::codec::{DecodeError, Document, Reader, Writer, bad};
 use crate::bytes::fields::{read_slot, write_slot};
-use crate::bytes::layout::{Field, enum_layout, struct_layout};
+use crate::bytes::layout::{Field, enum_layout};
 use crate::command::{Answer, Outcome};
 use crate::version::DataVersion;
 
@@ -25,7 +25,23 @@ pub fn decode_outcomes(bytes: &[u8]) -> Result<Vec<Outcome>, DecodeError> {
     reader.finish().map(|()| outcomes)
 }
 
-struct_layout!(Outcome { revision, last_revision, at, answer }, bytes_min: 4);
+/// The commit delay is left out, because the node that forwards a command has delayed it.
+impl Field for Outcome {
+    const BYTES_MIN: usize = 4;
+
+    fn write(&self, writer: &mut Writer) {
+        let Self { revision, last_revision, at, commit_delay_us: _, answer } = self;
+        writer.field(revision);
+        writer.field(last_revision);
+        writer.field(at);
+        writer.field(answer);
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let (revision, last_revision, at) = (reader.field()?, reader.field()?, reader.field()?);
+        Ok(Self { revision, last_revision, at, commit_delay_us: 0, answer: reader.field()? })
+    }
+}
 
 enum_layout!(Answer, "answer" {
     1 => Claim(claim),

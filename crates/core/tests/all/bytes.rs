@@ -259,7 +259,8 @@ fn every_outcome() -> Vec<Outcome> {
     ];
     answers.extend(refusals.into_iter().map(Answer::Refused));
     let (revision, last_revision) = (Revision(u64::MAX - 1), Revision(u64::MAX));
-    let outcome = |answer| Outcome { revision, last_revision, at: LeaseTime(1), answer };
+    let outcome =
+        |answer| Outcome { revision, last_revision, at: LeaseTime(1), commit_delay_us: 0, answer };
     answers.into_iter().map(outcome).collect()
 }
 

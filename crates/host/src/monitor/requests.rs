@@ -73,7 +73,8 @@ impl Requests {
         let help = "Completed requests, including requests on streams";
         scrape.counters("requests", help, ["method", "outcome"], counts);
         let durations = methods.map(|(name, (_, seconds))| ([name], seconds.clone()));
-        let help = "Request latency, excluding time spent waiting for the resource";
+        let help =
+            "Request latency, excluding the wait for a resource and the commit delay of a renewal";
         scrape.add("request_seconds", help, ["method"], durations);
         let Problems { by_reason, by_limit, .. } = &*self.problems.lock();
         let reasons = by_reason.iter().map(|(reason, count)| ([*reason], *count));

@@ -12,7 +12,7 @@ use leasehold_core::{Command, LeaseState};
 use leasehold_types::{ClusterId, Fault, NodeId, Source};
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
-use openraft_rt::AsyncRuntime;
+use openraft_rt::{AsyncRuntime, Instant};
 
 use crate::barrier::BarrierPassed;
 use crate::config::{ClusterInit, Member};
@@ -20,7 +20,7 @@ use crate::membership::{CommittedMembers, Members, MembersChange};
 use crate::peer::calls::LinkTest;
 use crate::peer::latency::{LatencyReport, Measurements};
 use crate::propose::proposal::Reply;
-use crate::propose::queued::Origin;
+use crate::propose::queued::{Origin, QueuedCommand};
 use crate::replica::Replica;
 
 type NodeIds = BTreeSet<NodeId>;
@@ -31,7 +31,13 @@ pub(crate) type Read = Box<dyn FnOnce(Option<&LeaseState>) + Send>;
 /// See the methods of the same names on [`Node`](crate::Node).
 #[tonic::async_trait]
 pub(crate) trait Consensus: Any + Send + Sync {
-    fn propose(&self, source: Source, command: Command, reply: Reply) -> Result<(), Fault>;
+    fn propose(
+        &self,
+        source: Source,
+        command: Command,
+        max_commit_delay: Duration,
+        reply: Reply,
+    ) -> Result<(), Fault>;
     fn wake_proposer(&self);
     fn latencies(&self) -> LatencyReport;
     fn measurements(&self) -> Measurements;
@@ -53,8 +59,17 @@ pub(crate) trait Consensus: Any + Send + Sync {
 
 #[tonic::async_trait]
 impl<RT: AsyncRuntime> Consensus for Members<RT> {
-    fn propose(&self, source: Source, command: Command, reply: Reply) -> Result<(), Fault> {
-        self.read_indexes.queue.submit(command, source, Origin::Client, Duration::ZERO, reply)
+    fn propose(
+        &self,
+        source: Source,
+        command: Command,
+        max_commit_delay: Duration,
+        reply: Reply,
+    ) -> Result<(), Fault> {
+        let now = RT::Instant::now();
+        let queued =
+            QueuedCommand::new(command, source, Origin::Client, now, Duration::ZERO, reply);
+        self.read_indexes.queue.put(queued.with_commit_delay(max_commit_delay))
     }
 
     fn wake_proposer(&self) {

@@ -9,6 +9,7 @@ pub(crate) mod start;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::{BoxFuture, Shared};
 use leasehold_api::Problem;
@@ -74,8 +75,22 @@ impl Node {
     /// [`Fault::QueueFull`], or [`Fault::ShuttingDown`] if the node is stopping or has failed. The
     /// [`Proposal`] returns all other faults.
     pub fn propose(&self, source: Source, command: Command) -> Result<Proposal, Fault> {
+        self.propose_within(source, command, Duration::ZERO)
+    }
+
+    /// Like [`Node::propose`], but a renewal may wait up to `max_commit_delay` to share a log entry
+    /// with other commands. Its outcome says how long it has waited.
+    ///
+    /// # Errors
+    /// Same as [`Node::propose`].
+    pub fn propose_within(
+        &self,
+        source: Source,
+        command: Command,
+        max_commit_delay: Duration,
+    ) -> Result<Proposal, Fault> {
         let outcomes = self.outcomes();
-        self.propose_into(source, command, &outcomes, 0)?;
+        self.propose_into(source, command, max_commit_delay, &outcomes, 0)?;
         Ok(Proposal(outcomes))
     }
 
@@ -85,7 +100,7 @@ impl Node {
         Outcomes::new(self.relay.clone())
     }
 
-    /// Like [`Node::propose`], but sends the outcome to `outcomes`, labelled with `number`.
+    /// Like [`Node::propose_within`], but sends the outcome to `outcomes`, labelled with `number`.
     /// Commands that are in flight at the same time must have different numbers. After an error,
     /// `number` may be used again.
     ///
@@ -95,15 +110,14 @@ impl Node {
         &self,
         source: Source,
         command: Command,
+        max_commit_delay: Duration,
         outcomes: &Outcomes,
         number: usize,
     ) -> Result<(), Fault> {
         if self.inner.failure.get().is_some() {
             return Err(Fault::ShuttingDown);
         }
-        self.inner.consensus.propose(source, command, outcomes.reply_for(number))?;
-        self.relay.iter().for_each(|relay| relay.on_command());
-        Ok(())
+        self.inner.consensus.propose(source, command, max_commit_delay, outcomes.reply_for(number))
     }
 
     /// Returns a handle for use on another thread. The handle batches cross-thread wake-ups. The

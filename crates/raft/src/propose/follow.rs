@@ -21,7 +21,7 @@ impl<RT: AsyncRuntime> Proposer<RT> {
     /// Forwards the queued commands to `leader`.
     pub(super) fn follow(&mut self, leader: &Member) {
         while self.forwarding < self.limits.forwards_in_flight_max && !self.is_paused() {
-            let batch = self.queue.take();
+            let batch = self.queue.take_if_due(RT::Instant::now());
             if batch.is_empty() {
                 return;
             }

@@ -33,15 +33,21 @@ impl<RT: AsyncRuntime> Proposer<RT> {
         }
         // There is no state until the first log entry is applied.
         let Some(summary) = progress.summary else { return };
-        self.advance_clock(summary.at);
+        let mut at = self.advance_clock(summary.at);
         while self.time_until_next_batch().is_zero() {
-            let batch = self.queue.take();
+            // A batch of delayed renewals replaces a pulse.
+            let (now, is_pulse_due) = (RT::Instant::now(), at >= self.next_pulse_time(&summary));
+            let batch =
+                if is_pulse_due { self.queue.take(now) } else { self.queue.take_if_due(now) };
             if batch.is_empty() {
-                return self.pulse(term, &summary).await;
+                if is_pulse_due {
+                    self.pulse(term, &summary).await;
+                }
+                return;
             }
             // The timestamp must not be older than any command, so the clock is read after the
             // batch was taken.
-            let at = self.advance_clock(summary.at);
+            at = self.advance_clock(summary.at);
             self.propose(term, self.version(&summary), at, batch).await;
         }
     }
@@ -111,18 +117,16 @@ impl<RT: AsyncRuntime> Proposer<RT> {
         self.in_flight.push(Box::pin(batch));
     }
 
-    /// Proposes a pulse if one is due. A pulse is an entry with a timestamp but without client
-    /// commands. It expires claims, and persists the lease time that has passed.
+    /// Proposes a pulse, an entry with a timestamp but without client commands. It expires claims,
+    /// and persists the lease time that has passed.
     async fn pulse(&mut self, term: u64, summary: &StateSummary) {
         let at = self.advance_clock(summary.at);
-        if at >= self.next_pulse_time(summary) {
-            let version = self.version(summary);
-            let batch = Batch { version, at, commands: vec![Command::Pulse] };
-            self.last_stamp = at;
-            self.proposing += 1;
-            let data = LogData::from_batch(&batch);
-            self.send(term, data, PendingBatch::default()).await;
-        }
+        let version = self.version(summary);
+        let batch = Batch { version, at, commands: vec![Command::Pulse] };
+        self.last_stamp = at;
+        self.proposing += 1;
+        let data = LogData::from_batch(&batch);
+        self.send(term, data, PendingBatch::default()).await;
     }
 
     /// The lease time at which a pulse is due, unless another batch is timestamped before then.
@@ -166,11 +170,11 @@ mod tests {
     use std::sync::Arc;
 
     use leasehold_clock::{Clock, Reading};
-    use leasehold_core::{Renew, Settings};
+    use leasehold_core::{Acquire, Renew, Settings};
     use leasehold_disk::{BootId, Identity};
     use leasehold_fake_disk::FakeDisk;
     use leasehold_sim_runtime::{SimRuntime, virtual_now};
-    use leasehold_types::{Caller, RequestId, Source};
+    use leasehold_types::{Caller, Holder, LeaseTtl, RequestId, ResourceName, Source, WaitLimit};
     use openraft::errors::ClientWriteError;
 
     use super::*;
@@ -256,6 +260,44 @@ mod tests {
             // large batch.
             let waited = batches.values().last();
             assert!(waited.is_some_and(|waited| *waited <= 20), "{batches:?}");
+            node.shutdown().await;
+        });
+    }
+
+    #[test]
+    fn delayed_renewals_need_no_more_entries_than_the_pulses_that_they_replace() {
+        SimRuntime::with_seed(1).block_on(async {
+            let node = single_node(Duration::from_millis(1)).await;
+            let request = RequestId::from_bytes([1; 16]);
+            let acquire = Command::Acquire(Acquire {
+                resource: ResourceName::new("r").expect("a name"),
+                holder: Holder::new("h").expect("a holder"),
+                request,
+                ttl: LeaseTtl::from_ms(30_000).expect("a ttl"),
+                wait: WaitLimit::NONE,
+                terms: Default::default(),
+                caller: Caller::NODE,
+                principal: Default::default(),
+                connection: Default::default(),
+            });
+            node.propose(Source::NODE, acquire).expect("room").await.expect("an outcome");
+            node.watch_status().wait_for(|status| status.claims == 1).await.expect("it runs");
+            let renew = Renew { tokens: Vec::new(), requests: vec![request], caller: Caller::NODE };
+            let entries_for_100_renewals = async |delay| {
+                let before = node.status().last_log_index.expect("an entry");
+                for _ in 0..100 {
+                    let renew = Command::Renew(renew.clone());
+                    drop(node.propose_within(Source::NODE, renew, delay).expect("room"));
+                    SimRuntime::sleep(Duration::from_millis(21)).await;
+                }
+                node.status().last_log_index.expect("an entry") - before
+            };
+            // 2.1 s have eight intervals between pulses.
+            assert_eq!(entries_for_100_renewals(Duration::from_secs(1)).await, 8);
+            assert!(
+                (20..=21).contains(&entries_for_100_renewals(Duration::from_millis(100)).await)
+            );
+            assert_eq!(entries_for_100_renewals(Duration::ZERO).await, 100);
             node.shutdown().await;
         });
     }

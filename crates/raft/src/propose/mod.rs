@@ -252,8 +252,11 @@ impl<RT: AsyncRuntime> Proposer<RT> {
             let left = until.saturating_duration_since(RT::Instant::now());
             idle = if left.is_zero() { idle } else { idle.min(left) };
         }
-        if matches!(leader_view, LeaderView::Leading { .. }) && self.may_send(leader_view) {
+        if self.may_send(leader_view) {
             idle = idle.min(self.time_until_pulse());
+            if let Some(due) = self.queue.renewals_due() {
+                idle = idle.min(due.saturating_duration_since(RT::Instant::now()));
+            }
         }
         idle.max(SHORTEST_SLEEP)
     }

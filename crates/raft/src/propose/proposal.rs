@@ -188,6 +188,7 @@ fn join(parts: impl Iterator<Item = CommandResult>) -> CommandResult {
                     whole.revision = whole.revision.min(part.revision);
                     whole.last_revision = whole.last_revision.max(part.last_revision);
                     whole.at = whole.at.min(part.at);
+                    whole.commit_delay_us = whole.commit_delay_us.max(part.commit_delay_us);
                 }
                 (other, Answer::Renewed(_)) => whole.answer = other,
                 (_, _) => {}
@@ -212,9 +213,10 @@ fn more_uncertain_fault(one: Fault, other: Fault) -> Fault {
 }
 
 impl Reply {
-    /// Whether the caller is on a different thread than the proposer.
-    pub(super) fn is_relayed(&self) -> bool {
-        matches!(&self.to, Some(Recipient::Caller(_, channel)) if channel.relay.is_some())
+    /// The relay, if the caller is on a different thread than the proposer.
+    pub(super) fn relay(&self) -> Option<&Relay> {
+        let Some(Recipient::Caller(_, channel)) = &self.to else { return None };
+        channel.relay.as_deref()
     }
 
     /// Sends the outcome to the caller, if it still waits.
@@ -310,7 +312,7 @@ mod tests {
         let refusal = |item| Err(Refusal::TokenNotFound { token: token(item) });
         let answer = Answer::Renewed((0..items).map(refusal).collect());
         let (at, revision) = (LeaseTime(10 * revision), Revision(revision));
-        Ok(Outcome { revision, last_revision: revision, at, answer })
+        Ok(Outcome { revision, last_revision: revision, at, commit_delay_us: 0, answer })
     }
 
     #[test]

@@ -7,23 +7,28 @@
 //! Each of the two queues serves callers round-robin, and the connections of a caller too
 //! ([`FairQueue`]). While other connections wait, a renewal of many leases is split into parts,
 //! because it could otherwise fill a batch and delay their commands.
+//!
+//! A renewal can have a *commit delay*, as in PostgreSQL's group commit. It stays in the queue until
+//! that delay is over, or until a batch leaves for another reason. So routine renewals share log
+//! entries and fsyncs.
 
 use std::time::Duration;
 
 use leasehold_core::Command;
 use leasehold_limits::{FairQueue, NodeLimits, TURN_BYTES};
 use leasehold_types::Fault;
+use openraft_rt::Instant;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::queued::{Origin, QueuedCommand, Waiter};
+use super::relay::Relay;
 
 /// The maximum size of the renewals in a batch, in bytes, while clients also send other commands.
 /// Renewals are small but expensive: a full batch occupies every node for tens of milliseconds.
 const RENEWAL_BYTES_MAX: usize = 16 << 10;
-/// [`RENEWAL_BYTES_MAX`] still applies for this many batches after other commands were last in the
-/// queue.
-const LIMITED_BATCHES: u32 = 64;
+/// [`RENEWAL_BYTES_MAX`] still applies this long after other commands were last in the queue.
+const LIMITED_FOR: Duration = Duration::from_millis(100);
 
 type CommandLane<I> = FairQueue<QueuedCommand<I>>;
 
@@ -49,7 +54,7 @@ impl BatchBudget {
 }
 
 /// Moves commands from `lane` into `batch`, round-robin, while they fit in `budget`.
-fn fill_batch<I: Copy>(
+fn fill_batch<I: Instant>(
     lane: &mut CommandLane<I>,
     batch: &mut Vec<QueuedCommand<I>>,
     budget: &mut BatchBudget,
@@ -79,29 +84,41 @@ fn fill_batch<I: Copy>(
 struct Lanes<I> {
     renewals: CommandLane<I>,
     others: CommandLane<I>,
-    /// The number of batches for which [`RENEWAL_BYTES_MAX`] still applies.
-    limited: u32,
+    /// When the renewals must leave: the earliest end of a commit delay since their queue was last
+    /// empty.
+    renewals_due: Option<I>,
+    /// Until when [`RENEWAL_BYTES_MAX`] applies.
+    limited_until: Option<I>,
     /// Whether the queues may hold commands that peers forwarded.
     has_peers: bool,
     open: bool,
 }
 
-impl<I: Copy> Lanes<I> {
+impl<I: Instant> Lanes<I> {
     fn lane_of(&mut self, command: &Command) -> &mut CommandLane<I> {
         if command.is_renewal() { &mut self.renewals } else { &mut self.others }
     }
 
-    fn take(&mut self, limits: &NodeLimits) -> Vec<QueuedCommand<I>> {
+    /// Makes the renewals leave at `due` or earlier.
+    fn send_renewals_by(&mut self, due: I) {
+        self.renewals_due = Some(self.renewals_due.map_or(due, |earlier| earlier.min(due)));
+    }
+
+    fn take(&mut self, limits: &NodeLimits, now: I) -> Vec<QueuedCommand<I>> {
         let waiting = self.renewals.len() + self.others.len();
         let mut batch = Vec::with_capacity(waiting.min(limits.batch_commands_max));
         let others_wait = !self.others.is_empty();
-        self.limited = if others_wait { LIMITED_BATCHES } else { self.limited.saturating_sub(1) };
-        let bytes_max = if self.limited > 0 { RENEWAL_BYTES_MAX } else { usize::MAX };
+        if others_wait {
+            self.limited_until = Some(now + LIMITED_FOR);
+        }
+        let bytes_max = if self.limited_until > Some(now) { RENEWAL_BYTES_MAX } else { usize::MAX };
         let without_reserve = |all: usize| if others_wait { all - all / 4 } else { all };
         let commands = without_reserve(limits.batch_commands_max);
         let bytes = without_reserve(limits.batch_bytes_max).min(bytes_max);
         let mut budget = BatchBudget { commands, bytes, empty: true };
         fill_batch(&mut self.renewals, &mut batch, &mut budget);
+        batch.iter_mut().for_each(|renewal| renewal.waiter.end_commit_delay(now));
+        self.renewals_due.take_if(|_| self.renewals.is_empty());
         budget.commands += limits.batch_commands_max - commands;
         budget.bytes += limits.batch_bytes_max - bytes;
         fill_batch(&mut self.others, &mut batch, &mut budget);
@@ -114,6 +131,7 @@ impl<I: Copy> Lanes<I> {
     ) -> Vec<QueuedCommand<I>> {
         let mut out = take(&mut self.renewals);
         out.extend(take(&mut self.others));
+        self.renewals_due.take_if(|_| self.renewals.is_empty());
         out
     }
 }
@@ -130,12 +148,17 @@ pub(crate) struct Queue<I> {
     limits: NodeLimits,
 }
 
-impl<I: Copy> Queue<I> {
+impl<I: Instant> Queue<I> {
     pub(crate) fn new(limits: NodeLimits) -> Self {
         let lane = || FairQueue::new(limits.queue_commands_max(), limits.queue_bytes_max());
-        let (renewals, others) = (lane(), lane());
-        let lanes =
-            Mutex::new(Lanes { renewals, others, limited: 0, has_peers: false, open: true });
+        let lanes = Mutex::new(Lanes {
+            renewals: lane(),
+            others: lane(),
+            renewals_due: None,
+            limited_until: None,
+            has_peers: false,
+            open: true,
+        });
         Self { lanes, arrived: Notify::new(), limits }
     }
 
@@ -143,12 +166,22 @@ impl<I: Copy> Queue<I> {
     /// queued bytes, that connection's newest command is evicted instead.
     pub(crate) fn put(&self, queued: QueuedCommand<I>) -> Result<(), Fault> {
         let (source, bytes) = (queued.waiter.source, queued.waiter.bytes);
-        let (from_peer, is_relayed) = (is_from_peer(&queued), queued.waiter.is_relayed());
+        let from_peer = is_from_peer(&queued);
         let mut displaced = Vec::new();
         let mut lanes = self.lanes.lock();
         if !lanes.open {
             queued.waiter.dismiss();
             return Err(Fault::ShuttingDown);
+        }
+        let mut must_wake = true;
+        if queued.command.is_renewal() {
+            let is_full = self.is_enough_for_batch(&lanes.renewals, &queued);
+            let due = if is_full { queued.waiter.arrival() } else { queued.waiter.since };
+            must_wake = lanes.renewals_due.is_none_or(|earlier| due < earlier);
+            lanes.send_renewals_by(due);
+        }
+        if must_wake {
+            queued.waiter.relay().map_or_else(|| self.wake_proposer(), Relay::on_command);
         }
         let lane = lanes.lane_of(&queued.command);
         let refused = lane.push(source, bytes, queued, &mut displaced).err();
@@ -160,11 +193,21 @@ impl<I: Copy> Queue<I> {
             return Err(full);
         }
         lanes.has_peers |= from_peer;
-        drop(lanes);
-        if !is_relayed {
-            self.wake_proposer();
-        }
         Ok(())
+    }
+
+    /// Whether the renewals and `next` fill a batch, or a quarter of a small queue. Further delay
+    /// would save nothing, and could make the queue refuse renewals.
+    fn is_enough_for_batch(&self, renewals: &CommandLane<I>, next: &QueuedCommand<I>) -> bool {
+        let Self { limits, .. } = self;
+        let bytes = renewals.bytes(next.waiter.source.caller).0 + next.waiter.bytes;
+        renewals.len() + 1 >= limits.batch_commands_max.min(limits.queue_commands_max / 4)
+            || bytes >= limits.batch_bytes_max.min(limits.queue_bytes_max / 4)
+    }
+
+    /// When the queued renewals must leave. `None` if there are none.
+    pub(crate) fn renewals_due(&self) -> Option<I> {
+        self.lanes.lock().renewals_due
     }
 
     /// The number of commands in the longer of the two queues.
@@ -177,14 +220,21 @@ impl<I: Copy> Queue<I> {
         self.arrived.notify_one();
     }
 
-    /// Waits until a command has been queued since the last call returned.
+    /// Waits until a new command has changed when the next batch is due.
     pub(crate) async fn arrived(&self) {
         self.arrived.notified().await;
     }
 
-    /// Takes the next batch out of the queue. Empty if no command waits.
-    pub(crate) fn take(&self) -> Vec<QueuedCommand<I>> {
-        self.lanes.lock().take(&self.limits)
+    /// Takes the next batch out of the queue, even if its renewals could wait longer.
+    pub(crate) fn take(&self, now: I) -> Vec<QueuedCommand<I>> {
+        self.lanes.lock().take(&self.limits, now)
+    }
+
+    /// Like [`Self::take`], but the batch is empty if all commands can wait longer.
+    pub(crate) fn take_if_due(&self, now: I) -> Vec<QueuedCommand<I>> {
+        let mut lanes = self.lanes.lock();
+        let is_due = !lanes.others.is_empty() || lanes.renewals_due.is_some_and(|due| due <= now);
+        if is_due { lanes.take(&self.limits, now) } else { Vec::new() }
     }
 
     /// Returns unsent commands to the front of the queue, in their old order. Ignores the limits,
@@ -194,6 +244,9 @@ impl<I: Copy> Queue<I> {
         lanes.has_peers |= batch.iter().any(is_from_peer);
         for queued in batch.into_iter().rev() {
             let (source, bytes) = (queued.waiter.source, queued.waiter.bytes);
+            if queued.command.is_renewal() {
+                lanes.send_renewals_by(queued.waiter.since);
+            }
             lanes.lane_of(&queued.command).requeue_front(source, bytes, queued);
         }
     }
@@ -226,15 +279,29 @@ impl<I: Copy> Queue<I> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::LazyLock;
+
     use futures_util::FutureExt;
-    use leasehold_core::{Acquire, Renew};
+    use leasehold_core::{Acquire, Answer, Outcome, Renew};
     use leasehold_limits::table::{QUEUE_BYTES, QUEUE_COMMANDS};
     use leasehold_types::{
-        Caller, FencingToken, Holder, LeaseTtl, RequestId, ResourceName, Source, WaitLimit,
+        Caller, FencingToken, Holder, LeaseTime, LeaseTtl, RequestId, ResourceName, Revision,
+        Source, WaitLimit,
     };
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+    use proptest::sample::select;
 
     use super::*;
     use crate::propose::proposal::{Outcomes, Proposal};
+
+    type At = <crate::TokioRuntime as openraft_rt::AsyncRuntime>::Instant;
+
+    /// This many milliseconds after the start of the tests.
+    fn at(ms: u64) -> At {
+        static START: LazyLock<At> = LazyLock::new(At::now);
+        *START + Duration::from_millis(ms)
+    }
 
     fn acquire(name: &str) -> Command {
         Command::Acquire(Acquire {
@@ -265,17 +332,17 @@ mod tests {
         Source { caller: Caller::from_number(7), connection }
     }
 
-    fn queued(command: Command, origin: Origin, since: u64) -> QueuedCommand<u64> {
+    fn queued(command: Command, origin: Origin, since: u64) -> QueuedCommand<At> {
         let reply = Proposal::with_reply().0;
-        QueuedCommand::new(command, Source::NODE, origin, since, Duration::ZERO, reply)
+        QueuedCommand::new(command, Source::NODE, origin, at(since), Duration::ZERO, reply)
     }
 
-    fn put(queue: &Queue<u64>, command: Command) -> Result<(), Fault> {
+    fn put(queue: &Queue<At>, command: Command) -> Result<(), Fault> {
         queue.put(queued(command, Origin::Client, 0))
     }
 
     /// A queue in which one caller has room for this many `commands`.
-    fn queue(commands: usize, batch: usize) -> Queue<u64> {
+    fn queue(commands: usize, batch: usize) -> Queue<At> {
         Queue::new(NodeLimits {
             queue_commands_max: 2 * commands,
             batch_commands_max: batch,
@@ -283,7 +350,7 @@ mod tests {
         })
     }
 
-    fn commands(batch: &[QueuedCommand<u64>]) -> Vec<Command> {
+    fn commands(batch: &[QueuedCommand<At>]) -> Vec<Command> {
         batch.iter().map(|queued| queued.command.clone()).collect()
     }
 
@@ -300,8 +367,14 @@ mod tests {
         let (queue, mut outcomes) = (queue(1, 10), Outcomes::default());
         for (number, taken) in [(1, Ok(())), (2, Err(QUEUE_COMMANDS.with(2).share().exceeded()))] {
             let (command, reply) = (acquire("a"), outcomes.reply_for(number));
-            let queued =
-                QueuedCommand::new(command, Source::NODE, Origin::Client, 0, Duration::ZERO, reply);
+            let queued = QueuedCommand::new(
+                command,
+                Source::NODE,
+                Origin::Client,
+                at(0),
+                Duration::ZERO,
+                reply,
+            );
             assert_eq!(queue.put(queued), taken);
         }
         assert!(outcomes.next().now_or_never().is_none());
@@ -319,16 +392,16 @@ mod tests {
         for token in 1..=5 {
             put(&queue, renew(token)).expect("the queue has room");
         }
-        assert_eq!(commands(&queue.take()), [renew(1), renew(2), renew(3), acquire("a")]);
-        assert_eq!(commands(&queue.take()), [renew(4), renew(5), acquire("b"), acquire("c")]);
-        assert!(queue.take().is_empty());
+        assert_eq!(commands(&queue.take(at(0))), [renew(1), renew(2), renew(3), acquire("a")]);
+        assert_eq!(commands(&queue.take(at(0))), [renew(4), renew(5), acquire("b"), acquire("c")]);
+        assert!(queue.take(at(0)).is_empty());
     }
 
     /// How many renewal items leave the queue before the command of `connection` does.
-    fn items_before(queue: &Queue<u64>, connection: u64) -> usize {
+    fn items_before(queue: &Queue<At>, connection: u64) -> usize {
         let mut items = 0;
         loop {
-            let batch = queue.take();
+            let batch = queue.take(at(0));
             assert!(!batch.is_empty(), "the renewal is lost");
             for queued in batch {
                 if queued.waiter.source == source(connection) {
@@ -349,7 +422,14 @@ mod tests {
             let (reply, proposal) = Proposal::with_reply();
             let source = source(connection);
             queue
-                .put(QueuedCommand::new(command, source, Origin::Client, 0, Duration::ZERO, reply))
+                .put(QueuedCommand::new(
+                    command,
+                    source,
+                    Origin::Client,
+                    at(0),
+                    Duration::ZERO,
+                    reply,
+                ))
                 .map(|()| proposal)
         };
         let flood: Vec<_> =
@@ -367,20 +447,21 @@ mod tests {
             let reply = Proposal::with_reply().0;
             let large = renew_many(5_000);
             let source = source(connection);
-            let large = QueuedCommand::new(large, source, Origin::Client, 0, Duration::ZERO, reply);
+            let large =
+                QueuedCommand::new(large, source, Origin::Client, at(0), Duration::ZERO, reply);
             queue.put(large).expect("the queue has room");
         }
-        let renewals_in_next_batch = || {
-            let batch = queue.take();
+        let renewals_in_next_batch = |now| {
+            let batch = queue.take(now);
             let bytes = batch.iter().filter(|queued| matches!(queued.command, Command::Renew(_)));
             bytes.map(|queued| queued.waiter.bytes).sum::<usize>()
         };
-        assert!(renewals_in_next_batch() > RENEWAL_BYTES_MAX);
+        assert!(renewals_in_next_batch(at(0)) > RENEWAL_BYTES_MAX);
         put(&queue, acquire("a")).expect("the queue has room");
-        for _ in 0..LIMITED_BATCHES {
-            assert!((1..=RENEWAL_BYTES_MAX).contains(&renewals_in_next_batch()));
+        for now in [at(0), at(0), at(0) + LIMITED_FOR / 2] {
+            assert!((1..=RENEWAL_BYTES_MAX).contains(&renewals_in_next_batch(now)));
         }
-        assert!(renewals_in_next_batch() > RENEWAL_BYTES_MAX);
+        assert!(renewals_in_next_batch(at(0) + LIMITED_FOR) > RENEWAL_BYTES_MAX);
     }
 
     #[test]
@@ -396,7 +477,7 @@ mod tests {
             Command::Renew(whole.clone()),
             source(1),
             Origin::Client,
-            0,
+            at(0),
             Duration::ZERO,
             reply,
         );
@@ -404,7 +485,8 @@ mod tests {
         put(&queue, renew(1)).expect("the queue has room");
         let (mut tokens, mut requests) = (Vec::new(), Vec::new());
         for queued in
-            std::iter::from_fn(|| Some(queue.take()).filter(|batch| !batch.is_empty())).flatten()
+            std::iter::from_fn(|| Some(queue.take(at(0))).filter(|batch| !batch.is_empty()))
+                .flatten()
         {
             let Command::Renew(renew) = queued.command else { panic!("only renewals are there") };
             if queued.waiter.source == source(1) {
@@ -427,8 +509,8 @@ mod tests {
         for name in ["a", "b", "c"] {
             put(&queue, acquire(name)).expect("the queue has room");
         }
-        assert_eq!(queue.take().len(), 1);
-        assert_eq!(commands(&queue.take()), [acquire("a"), acquire("b"), acquire("c")]);
+        assert_eq!(queue.take(at(0)).len(), 1);
+        assert_eq!(commands(&queue.take(at(0))), [acquire("a"), acquire("b"), acquire("c")]);
     }
 
     #[test]
@@ -440,10 +522,10 @@ mod tests {
             put(&queue, acquire(&"y".repeat(100))),
             Err(QUEUE_BYTES.with(400).share().exceeded())
         );
-        let batch = queue.take();
+        let batch = queue.take(at(0));
         queue.requeue_front(batch);
         assert!(put(&queue, acquire(&"y".repeat(100))).is_err());
-        assert_eq!(queue.take().len(), 1);
+        assert_eq!(queue.take(at(0)).len(), 1);
         assert_eq!(put(&queue, acquire(&"y".repeat(100))), Ok(()));
     }
 
@@ -453,9 +535,9 @@ mod tests {
         for name in ["a", "b", "c"] {
             put(&queue, acquire(name)).expect("the queue has room");
         }
-        let batch = queue.take();
+        let batch = queue.take(at(0));
         queue.requeue_front(batch);
-        assert_eq!(commands(&queue.take()), [acquire("a"), acquire("b")]);
+        assert_eq!(commands(&queue.take(at(0))), [acquire("a"), acquire("b")]);
     }
 
     #[test]
@@ -464,10 +546,123 @@ mod tests {
         for (since, origin) in [(0, Origin::Client), (50, Origin::Peer), (90, Origin::Client)] {
             queue.put(queued(acquire("a"), origin, since)).expect("the queue has room");
         }
-        let waited = |waiter: &Waiter<u64>| Duration::from_millis(100 - waiter.since);
+        let waited = |waiter: &Waiter<At>| waiter.waited(at(100));
         assert_eq!(queue.take_overdue(waited, Duration::from_millis(60)).len(), 1);
         assert_eq!(queue.take_from_peers().len(), 1);
-        assert_eq!(queue.take().len(), 1);
+        assert_eq!(queue.take(at(0)).len(), 1);
+    }
+
+    #[derive(Clone, Copy, Debug)]
+    enum Event {
+        Acquire,
+        /// A renewal of this many leases, with this maximum commit delay in milliseconds.
+        Renew(u64, u64),
+        Pass(u64),
+        Pulse,
+        /// The next batch is refused, and returns to the queue.
+        Refusal,
+    }
+
+    /// A proposer that acts only when the queue wakes it, or when its timer fires.
+    struct Proposer {
+        queue: Queue<At>,
+        now: u64,
+        timer: Option<At>,
+        is_refused: bool,
+        /// The queued commands, with their times of arrival and their maximum commit delays.
+        waiting: Vec<(u64, u64, Proposal)>,
+    }
+
+    impl Proposer {
+        fn submit(&mut self, command: Command, delay: u64) {
+            let (reply, proposal) = Proposal::with_reply();
+            let (now, before) = (at(self.now), Duration::ZERO);
+            let queued =
+                QueuedCommand::new(command, source(delay), Origin::Client, now, before, reply);
+            let put = self.queue.put(queued.with_commit_delay(Duration::from_millis(delay)));
+            put.expect("delayed renewals leave room in the queue");
+            self.waiting.push((self.now, delay, proposal));
+        }
+
+        /// Sends all batches that are due. Returns whether there was one.
+        fn step(&mut self, is_pulse_due: bool) -> bool {
+            let now = at(self.now);
+            let is_woken = self.queue.arrived().now_or_never().is_some();
+            if !is_woken && !is_pulse_due && self.timer.is_none_or(|timer| now < timer) {
+                return false;
+            }
+            let first =
+                if is_pulse_due { self.queue.take(now) } else { self.queue.take_if_due(now) };
+            let (has_sent, mut batch) = (!first.is_empty(), first);
+            while !batch.is_empty() {
+                if std::mem::take(&mut self.is_refused) {
+                    self.queue.requeue_front(batch);
+                } else {
+                    batch.into_iter().for_each(|queued| queued.waiter.answer(Ok(outcome())));
+                }
+                batch = self.queue.take_if_due(now);
+            }
+            self.timer = self.queue.renewals_due();
+            has_sent
+        }
+    }
+
+    fn outcome() -> Outcome {
+        let (revision, answer) = (Revision(1), Answer::Renewed(Vec::new()));
+        Outcome { revision, last_revision: revision, at: LeaseTime(0), commit_delay_us: 0, answer }
+    }
+
+    #[test]
+    fn a_renewal_waits_for_other_commands_but_never_longer_than_its_commit_delay() {
+        let event = prop_oneof![
+            1 => Just(Event::Acquire),
+            8 => (select(vec![1, 1, 1, 300, 2_000]), select(vec![0, 10, 250, 250, 250, 250]))
+                .prop_map(|(items, delay)| Event::Renew(items, delay)),
+            4 => select(vec![1, 9, 100]).prop_map(Event::Pass),
+            1 => Just(Event::Pulse),
+            1 => Just(Event::Refusal),
+        ];
+        let required = ["whole delay", "shared batch", "full batch", "renewal stays behind"];
+        leasehold_sequences::check(200, vec(event, 1..40), &required, |events, states| {
+            let (queue, waiting) = (queue(10, 100), Vec::new());
+            let mut proposer = Proposer { queue, now: 0, timer: None, is_refused: false, waiting };
+            for event in events.into_iter().chain([Event::Pass(250)]) {
+                let mut steps = 1;
+                match event {
+                    Event::Acquire => proposer.submit(acquire("a"), 0),
+                    Event::Renew(items, delay) => proposer.submit(renew_many(items), delay),
+                    Event::Pass(ms) => steps = ms,
+                    Event::Pulse => {}
+                    Event::Refusal => proposer.is_refused = true,
+                }
+                for _ in 0..steps {
+                    proposer.now += u64::from(matches!(event, Event::Pass(_)));
+                    let (now, is_pulse) = (proposer.now, matches!(event, Event::Pulse));
+                    let is_due = proposer.waiting.iter().any(|it| it.0 + it.1 <= now);
+                    let queued = proposer.queue.lanes.lock().renewals.bytes(Caller::NODE).0;
+                    let is_full = proposer.waiting.len() >= 5 || queued >= 256 << 10;
+                    let was_split = proposer.timer.is_some_and(|timer| timer <= at(now));
+                    let has_sent = proposer.step(is_pulse);
+                    assert!(
+                        !has_sent || is_due || is_full || is_pulse || was_split,
+                        "an early batch"
+                    );
+                    states.reach_if(has_sent && is_full && !is_due, "full batch");
+                    states.reach_if(has_sent && proposer.timer.is_some(), "renewal stays behind");
+                    proposer.waiting.retain_mut(|(since, delay, proposal)| {
+                        let waited = now - *since;
+                        let Some(outcome) = proposal.now_or_never() else {
+                            assert!(waited < *delay, "a command has waited for {waited} ms");
+                            return true;
+                        };
+                        assert_eq!(outcome.expect("an outcome").commit_delay_us, waited * 1_000);
+                        states.reach_if(waited > 0 && waited == *delay, "whole delay");
+                        states.reach_if(waited > 0 && waited < *delay, "shared batch");
+                        false
+                    });
+                }
+            }
+        });
     }
 
     #[test]

@@ -7,6 +7,7 @@ use leasehold_types::{Fault, Renew, Source};
 use openraft_rt::Instant;
 
 use super::proposal::Reply;
+use super::relay::Relay;
 
 /// A queued command. `I` is the runtime's type for instants.
 #[derive(Debug)]
@@ -22,8 +23,10 @@ pub(crate) struct Waiter<I> {
     /// it.
     pub(crate) source: Source,
     pub(crate) origin: Origin,
-    /// When the command arrived on this node.
+    /// When the command arrived on this node, plus `commit_delay`. Timeouts count from here.
     pub(crate) since: I,
+    /// The part of the wait that the client has allowed. It shrinks if the command leaves early.
+    commit_delay: Duration,
     /// How long the command had waited on another node before it arrived here.
     pub(crate) before: Duration,
     reply: Reply,
@@ -32,6 +35,18 @@ pub(crate) struct Waiter<I> {
 }
 
 impl<I: Instant> Waiter<I> {
+    /// When the command arrived on this node.
+    pub(super) fn arrival(&self) -> I {
+        self.since - self.commit_delay
+    }
+
+    /// Ends the commit delay, because the command leaves the queue.
+    pub(super) fn end_commit_delay(&mut self, now: I) {
+        self.commit_delay =
+            self.commit_delay.saturating_sub(self.since.saturating_duration_since(now));
+        self.since = self.since.min(now);
+    }
+
     pub(crate) fn waited(&self, now: I) -> Duration {
         now.saturating_duration_since(self.since) + self.before
     }
@@ -43,12 +58,16 @@ impl<I: Instant> Waiter<I> {
 }
 
 impl<I> Waiter<I> {
-    /// Whether a relay wakes the proposer for this command.
-    pub(super) fn is_relayed(&self) -> bool {
-        self.reply.is_relayed()
+    /// The relay that wakes the proposer for this command, if it comes from another thread.
+    pub(super) fn relay(&self) -> Option<&Relay> {
+        self.reply.relay()
     }
 
-    pub(crate) fn answer(self, outcome: Result<Outcome, Fault>) {
+    pub(crate) fn answer(self, mut outcome: Result<Outcome, Fault>) {
+        if let Ok(outcome) = &mut outcome {
+            outcome.commit_delay_us =
+                u64::try_from(self.commit_delay.as_micros()).unwrap_or(u64::MAX);
+        }
         self.reply.send(outcome);
     }
 
@@ -65,7 +84,7 @@ pub(crate) enum Origin {
     Peer,
 }
 
-impl<I: Copy> QueuedCommand<I> {
+impl<I: Instant> QueuedCommand<I> {
     pub(crate) fn new(
         command: Command,
         source: Source,
@@ -74,8 +93,19 @@ impl<I: Copy> QueuedCommand<I> {
         before: Duration,
         reply: Reply,
     ) -> Self {
-        let bytes = command.bytes_at_most();
-        Self { command, waiter: Waiter { source, origin, since, before, reply, bytes } }
+        let (bytes, commit_delay) = (command.bytes_at_most(), Duration::ZERO);
+        Self {
+            command,
+            waiter: Waiter { source, origin, since, commit_delay, before, reply, bytes },
+        }
+    }
+
+    /// Allows a renewal to wait this long for other commands. Other commands never wait.
+    pub(crate) fn with_commit_delay(mut self, delay: Duration) -> Self {
+        if self.command.is_renewal() {
+            (self.waiter.since, self.waiter.commit_delay) = (self.waiter.since + delay, delay);
+        }
+        self
     }
 
     /// Splits off the first items of a renewal, as many as fit in `bytes`. The caller gets one
@@ -90,9 +120,9 @@ impl<I: Copy> QueuedCommand<I> {
         let tokens: Vec<_> = renew.tokens.drain(..items.min(renew.tokens.len())).collect();
         let requests = renew.requests.drain(..items - tokens.len()).collect();
         self.waiter.bytes -= Command::BASE_BYTES * items;
-        let Waiter { source, origin, since, before, .. } = self.waiter;
         let reply = self.waiter.reply.split_off(items);
         let command = Command::Renew(Renew { tokens, requests, caller: renew.caller });
-        Some(Self::new(command, source, origin, since, before, reply))
+        let waiter = Waiter { reply, bytes: command.bytes_at_most(), ..self.waiter };
+        Some(Self { command, waiter })
     }
 }

@@ -43,7 +43,7 @@ async fn acquire_and_wait(
     request: pb::AcquireRequest,
     timeout: Option<Duration>,
 ) -> Result<pb::AcquireResponse, Problem> {
-    let command = pipeline.before_log(context, request)?;
+    let (command, _) = pipeline.before_log(context, request)?;
     let may_wait = matches!(&command, Command::Acquire(acquire) if !acquire.wait.is_none());
     let permit = may_wait.then(|| pipeline.admission.permit_waiting(context)).transpose()?;
     let began = pipeline.node.runtime().now();

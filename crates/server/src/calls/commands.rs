@@ -1,14 +1,16 @@
 //! The commands that clients send through the log.
 
+use std::time::Duration;
+
 use leasehold_access::Permission;
 use leasehold_access::rpcs::{self, Rpc};
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::renew_result::Result as Renewed;
 use leasehold_api::{
     CheckedCancel, CheckedRelease, CheckedSetNote, Failure, Problem, acquire_from_wire,
-    claim_from_answer, renew_from_wire,
+    claim_from_answer, duration_from_std, max_commit_delay_from_wire, renew_from_wire,
 };
-use leasehold_core::{Acquire, Answer, Author, Command};
+use leasehold_core::{Acquire, Answer, Author, Command, Outcome};
 use leasehold_host::Context;
 use leasehold_types::{BadField, ClaimAnswer, FencingToken, Refusal, Revision};
 
@@ -31,7 +33,8 @@ impl LeaseCommand for pb::AcquireRequest {
         Ok(Command::Acquire(Acquire { principal, connection, ..acquire }))
     }
 
-    fn encode(answer: &Answer, Revision(revision): Revision) -> Option<Self::Response> {
+    fn encode(outcome: &Outcome) -> Option<Self::Response> {
+        let (answer, Revision(revision)) = (&outcome.answer, outcome.revision);
         let Answer::Claim(claim) = answer else { return None };
         Some(pb::SessionAcquired { claim: Some(claim_from_answer(claim)), revision })
     }
@@ -41,18 +44,25 @@ impl LeaseCommand for pb::RenewRequest {
     const RPC: Rpc = rpcs::RENEW;
     type Response = pb::RenewResponse;
 
+    fn max_commit_delay(&self) -> Result<Duration, BadField> {
+        max_commit_delay_from_wire(self)
+    }
+
     fn decode(self, _: &Pipeline, context: &Context) -> Result<Command, BadField> {
         renew_from_wire(self, context.caller()).map(Command::Renew)
     }
 
-    fn encode(answer: &Answer, Revision(revision): Revision) -> Option<Self::Response> {
+    fn encode(outcome: &Outcome) -> Option<Self::Response> {
+        let (answer, Revision(revision)) = (&outcome.answer, outcome.revision);
         let Answer::Renewed(items) = answer else { return None };
         let result = |item: &Result<ClaimAnswer, Refusal>| match item {
             Ok(claim) => Renewed::Claim(claim_from_answer(claim)),
             Err(refusal) => Renewed::Refused(Failure::from(&Problem::from(refusal.clone())).into()),
         };
         let results = items.iter().map(|item| pb::RenewResult { result: Some(result(item)) });
-        Some(pb::RenewResponse { results: results.collect(), revision })
+        let delay = Duration::from_micros(outcome.commit_delay_us);
+        let commit_delay = (!delay.is_zero()).then(|| duration_from_std(delay));
+        Some(pb::RenewResponse { results: results.collect(), revision, commit_delay })
     }
 }
 
@@ -66,7 +76,8 @@ impl LeaseCommand for pb::ReleaseRequest {
         Ok(Command::Release { resource, token, caller, work_stopped, is_abandoned })
     }
 
-    fn encode(answer: &Answer, Revision(revision): Revision) -> Option<Self::Response> {
+    fn encode(outcome: &Outcome) -> Option<Self::Response> {
+        let (answer, Revision(revision)) = (&outcome.answer, outcome.revision);
         let &Answer::Released { was_held } = answer else { return None };
         Some(pb::ReleaseResponse { was_held, revision })
     }
@@ -82,7 +93,8 @@ impl LeaseCommand for pb::CancelRequest {
         Ok(Command::Cancel { request, caller, connection, work_stopped, is_abandoned })
     }
 
-    fn encode(answer: &Answer, Revision(revision): Revision) -> Option<Self::Response> {
+    fn encode(outcome: &Outcome) -> Option<Self::Response> {
+        let (answer, Revision(revision)) = (&outcome.answer, outcome.revision);
         let Answer::Cancelled { ended } = answer else { return None };
         let released_token = ended.flatten().map_or(0, FencingToken::get);
         Some(pb::CancelResponse { was_live: ended.is_some(), released_token, revision })
@@ -101,7 +113,8 @@ impl LeaseCommand for pb::SetNoteRequest {
         Ok(Command::SetNote { request, note, sequence, author })
     }
 
-    fn encode(answer: &Answer, Revision(revision): Revision) -> Option<Self::Response> {
+    fn encode(outcome: &Outcome) -> Option<Self::Response> {
+        let (answer, Revision(revision)) = (&outcome.answer, outcome.revision);
         matches!(answer, Answer::Claim(_)).then_some(pb::SetNoteResponse { revision })
     }
 }

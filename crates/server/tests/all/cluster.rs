@@ -24,7 +24,11 @@ async fn every_node_serves_every_call_and_sees_writes_made_through_other_nodes()
             let state = get(&mut cluster.lease(other), &lease.resource).await;
             assert_eq!(state.lease.expect("held").token, lease.token, "{at} as read at {other}");
         }
-        let renew = pb::RenewRequest { tokens: vec![lease.token], request_ids: vec![] };
+        let renew = pb::RenewRequest {
+            tokens: vec![lease.token],
+            request_ids: vec![],
+            max_commit_delay: None,
+        };
         let mut next = cluster.lease((at + 1) % 3);
         let renewed = with_retries(async || next.renew(renew.clone()).await).await;
         assert!(matches!(
@@ -100,7 +104,7 @@ async fn a_follower_forwards_a_renewal_of_the_maximum_size() {
             _ => None,
         }));
     }
-    let renew = pb::RenewRequest { tokens: vec![], request_ids };
+    let renew = pb::RenewRequest { tokens: vec![], request_ids, max_commit_delay: None };
     let mut follower = cluster.lease(cluster.follower().await);
     let renewed = with_retries(async || follower.renew(renew.clone()).await).await;
     let is_claim = |result: &pb::RenewResult| {

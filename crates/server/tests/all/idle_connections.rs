@@ -52,7 +52,11 @@ async fn idle_connections_at_the_limit_do_not_block_holders_or_new_clients() {
         let newer = granted(&mut newcomer, acquire_long(&format!("r/{number}"))).await;
         release(&mut newcomer, &newer).await;
         // The holder's connection is still open.
-        let renew = pb::RenewRequest { tokens: vec![lease.token], request_ids: vec![] };
+        let renew = pb::RenewRequest {
+            tokens: vec![lease.token],
+            request_ids: vec![],
+            max_commit_delay: None,
+        };
         within(holder.renew(renew)).await.expect("renewed");
     }
 }

@@ -130,7 +130,11 @@ async fn follow(cluster: &Cluster, cluster_id: &str, case: Case) {
         Some(session) if waits => Some(session.next_pushed_event().await),
         _ => None,
     };
-    let renew = pb::RenewRequest { tokens: vec![], request_ids: vec![request_id.clone()] };
+    let renew = pb::RenewRequest {
+        tokens: vec![],
+        request_ids: vec![request_id.clone()],
+        max_commit_delay: None,
+    };
     let renewed = send(&client, &mut session, Command::Renew(renew)).await;
     let Some(Standing::Lease(held)) = &renewed else { panic!("{case:?}") };
     let token = held.token;

@@ -13,7 +13,11 @@ use crate::common::*;
 use crate::session::{Session, failure_of, lease_of};
 
 fn renewal(token: u64) -> Command {
-    Command::Renew(pb::RenewRequest { tokens: vec![token], request_ids: Vec::new() })
+    Command::Renew(pb::RenewRequest {
+        tokens: vec![token],
+        request_ids: Vec::new(),
+        max_commit_delay: None,
+    })
 }
 
 async fn renews(session: &mut Session, token: u64) -> bool {

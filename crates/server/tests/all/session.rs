@@ -10,7 +10,7 @@ use leasehold_api::pb::admin::v1::admin_service_client::AdminServiceClient;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::session_request::Command;
 use leasehold_api::pb::lease::v1::session_response::Message;
-use leasehold_api::{Failure, Problem};
+use leasehold_api::{COMMIT_DELAY_MAX, Failure, Problem, duration_from_std};
 use leasehold_limits::table::SUBSCRIPTIONS_PER_CLAIM;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -142,10 +142,20 @@ async fn a_disconnect_marks_only_the_waiting_claims_whose_last_request_was_on_th
     // A client that switches nodes uses its new connection before it closes the old one.
     let (mut new, _) = Session::open(&mut client).await;
     let request_ids = vec![claims[2].request_id.clone()];
-    new.ask(Command::Renew(pb::RenewRequest { tokens: vec![], request_ids })).await;
+    new.ask(Command::Renew(pb::RenewRequest {
+        tokens: vec![],
+        request_ids,
+        max_commit_delay: None,
+    }))
+    .await;
     new.ask(Command::Acquire(Box::new(claims[3].clone()))).await;
     let request_ids = vec![claims[1].request_id.clone()];
-    old.ask(Command::Renew(pb::RenewRequest { tokens: vec![], request_ids })).await;
+    old.ask(Command::Renew(pb::RenewRequest {
+        tokens: vec![],
+        request_ids,
+        max_commit_delay: None,
+    }))
+    .await;
     drop(old);
     call.abort();
 
@@ -170,7 +180,7 @@ async fn a_claim_is_marked_although_its_request_was_in_flight_at_the_disconnect(
         let (mut session, _) = Session::open(&mut cluster.lease(0)).await;
         let claim = pb::AcquireRequest { holder: "dead".into(), ..acquire_waiting(&resource) };
         let request_ids = vec![claim.request_id.clone(); items];
-        let renew = pb::RenewRequest { tokens: vec![], request_ids };
+        let renew = pb::RenewRequest { tokens: vec![], request_ids, max_commit_delay: None };
         session.ask(Command::Acquire(Box::new(claim))).await;
         for _ in 0..20 {
             session.send(Command::Renew(renew.clone())).await;
@@ -208,7 +218,8 @@ async fn every_response_carries_the_attempt_number_of_its_request() {
     let cluster = Cluster::start(1).await;
     let (mut session, _) = Session::open(&mut cluster.lease(0)).await;
     let lease = lease_of(session.ask(Command::Acquire(Box::new(acquire_long("r")))).await);
-    let renew = pb::RenewRequest { tokens: vec![lease.token], request_ids: vec![] };
+    let renew =
+        pb::RenewRequest { tokens: vec![lease.token], request_ids: vec![], max_commit_delay: None };
     let Message::Renewed(renewed) = session.ask(Command::Renew(renew)).await else { panic!() };
     assert_eq!(renewed.results.len(), 1);
     let release = pb::ReleaseRequest {
@@ -257,7 +268,11 @@ async fn renewing_a_claim_subscribes_the_session_to_it() {
     let held = granted(&mut client, acquire_long("r")).await;
     let (mut session, _) = Session::open(&mut cluster.lease(0)).await;
     for _ in 0..3 {
-        let renew = pb::RenewRequest { tokens: vec![held.token], request_ids: vec![] };
+        let renew = pb::RenewRequest {
+            tokens: vec![held.token],
+            request_ids: vec![],
+            max_commit_delay: None,
+        };
         assert!(matches!(session.ask(Command::Renew(renew)).await, Message::Renewed(_)));
     }
     release(&mut client, &held).await;
@@ -265,7 +280,8 @@ async fn renewing_a_claim_subscribes_the_session_to_it() {
     assert_eq!((event.kind(), event.token), (pb::EventKind::Released, held.token));
     // Three renewals subscribe the session only once, so the next event is about another resource.
     let other = lease_of(session.ask(Command::Acquire(Box::new(acquire_long("s")))).await);
-    let by_token = pb::RenewRequest { tokens: vec![other.token], request_ids: vec![] };
+    let by_token =
+        pb::RenewRequest { tokens: vec![other.token], request_ids: vec![], max_commit_delay: None };
     session.ask(Command::Renew(by_token)).await;
     release(&mut client, &other).await;
     assert_eq!(session.next_pushed_event().await.request_id, other.request_id);
@@ -276,7 +292,11 @@ async fn a_session_that_lost_its_subscription_resubscribes_at_the_next_renewal()
     let cluster = Cluster::start(1).await;
     let mut client = cluster.lease(0);
     let held = granted(&mut client, acquire_long("r")).await;
-    let renew = Command::Renew(pb::RenewRequest { tokens: vec![held.token], request_ids: vec![] });
+    let renew = Command::Renew(pb::RenewRequest {
+        tokens: vec![held.token],
+        request_ids: vec![],
+        max_commit_delay: None,
+    });
     // The last subscription evicts the first.
     let mut sessions = Vec::new();
     for _ in 0..=SUBSCRIPTIONS_PER_CLAIM.value {
@@ -301,7 +321,8 @@ async fn a_release_is_pushed_to_all_subscribed_sessions_except_its_sender() {
     let (mut session, _) = Session::open(&mut cluster.lease(0)).await;
     let (mut other, _) = Session::open(&mut cluster.lease(0)).await;
     let lease = lease_of(session.ask(Command::Acquire(Box::new(acquire_long("r")))).await);
-    let renew = pb::RenewRequest { tokens: vec![lease.token], request_ids: vec![] };
+    let renew =
+        pb::RenewRequest { tokens: vec![lease.token], request_ids: vec![], max_commit_delay: None };
     assert!(matches!(other.ask(Command::Renew(renew)).await, Message::Renewed(_)));
     let next = lease_of(session.ask(Command::Acquire(Box::new(acquire_long("s")))).await);
     let release = pb::ReleaseRequest {
@@ -334,7 +355,8 @@ async fn only_a_successful_release_unsubscribes_a_session_from_a_new_lease() {
     for _ in 0..20 {
         let token =
             lease_of(session.ask(Command::Acquire(Box::new(acquire_long("r")))).await).token;
-        let renew = pb::RenewRequest { tokens: vec![token], request_ids: vec![] };
+        let renew =
+            pb::RenewRequest { tokens: vec![token], request_ids: vec![], max_commit_delay: None };
         session.send(Command::Renew(renew)).await;
         assert!(matches!(session.ask(release("r", token)).await, Message::Released(_)));
         let kept = lease_of(session.ask(Command::Acquire(Box::new(acquire_long("s")))).await);
@@ -353,7 +375,8 @@ async fn a_lease_survives_a_broken_session() {
     drop(session);
     // Either the node has already ended the first session, or the new session evicts it.
     let (mut session, _) = Session::open(&mut cluster.lease(0)).await;
-    let renew = pb::RenewRequest { tokens: vec![lease.token], request_ids: vec![] };
+    let renew =
+        pb::RenewRequest { tokens: vec![lease.token], request_ids: vec![], max_commit_delay: None };
     assert!(matches!(session.ask(Command::Renew(renew)).await, Message::Renewed(_)));
     assert_eq!(get(&mut client, "r").await.lease.expect("held").token, lease.token);
 }
@@ -455,7 +478,8 @@ async fn attempts_above_the_limit_fail_immediately_but_renewals_succeed() {
         acquires
             .push(session.send(Command::Acquire(Box::new(acquire(&format!("r/{number}"))))).await);
     }
-    let renew = pb::RenewRequest { tokens: vec![lease.token], request_ids: vec![] };
+    let renew =
+        pb::RenewRequest { tokens: vec![lease.token], request_ids: vec![], max_commit_delay: None };
     let renewal = session.send(Command::Renew(renew)).await;
     let (mut full, mut renewed, mut answered) = (0, false, 0);
     while answered < acquires.len() + 1 {
@@ -484,7 +508,9 @@ async fn renewals_from_a_client_that_stops_reading_apply_until_its_stream_is_clo
     let lease = lease_of(session.ask(Command::Acquire(Box::new(request))).await);
     // From here on the test reads no responses. Each of these responses is larger than half a
     // megabyte.
-    let unknown = |tokens| Command::Renew(pb::RenewRequest { tokens, request_ids: vec![] });
+    let unknown = |tokens| {
+        Command::Renew(pb::RenewRequest { tokens, request_ids: vec![], max_commit_delay: None })
+    };
     let own = || unknown(vec![lease.token]);
     for _ in 0..5 {
         session.send(unknown((1_000_000..1_005_000).collect())).await;
@@ -515,6 +541,47 @@ async fn renewals_from_a_client_that_stops_reading_apply_until_its_stream_is_clo
     };
     assert_eq!(reason(&end), "OUTCOME_UNKNOWN");
     assert!(end.message().contains("not read"), "{end:?}");
+}
+
+/// The cluster has no lease, so no other log entry ends a delay early.
+#[tokio::test]
+async fn each_node_delays_a_renewal_as_long_as_its_client_allows_and_reports_that_delay() {
+    let renew = |delay: Option<Duration>| pb::RenewRequest {
+        tokens: vec![1],
+        request_ids: Vec::new(),
+        max_commit_delay: delay.map(duration_from_std),
+    };
+    let delay_in = |message| {
+        let Message::Renewed(response) = message else { panic!("{message:?}") };
+        response.commit_delay
+    };
+    let cluster = Cluster::start_with(3, |limits| limits.session_renewals_max = 4).await;
+    let (short, long) = (Some(Duration::from_millis(20)), Some(Duration::from_secs(3_600)));
+    for node in 0..3 {
+        let mut client = cluster.lease(node);
+        within(client.renew(renew(None))).await.expect("a response");
+        let (mut session, _) = Session::open(&mut client).await;
+        for (allowed, used) in [(None, None), (short, short), (long, Some(COMMIT_DELAY_MAX))] {
+            let used = used.map(duration_from_std);
+            let unary = within(client.renew(renew(allowed))).await.expect("a response");
+            assert_eq!(unary.into_inner().commit_delay, used);
+            assert_eq!(delay_in(session.ask(Command::Renew(renew(allowed))).await), used);
+        }
+        // Delayed renewals use only half of the session's limit.
+        let is_undelayed = async || {
+            let (mut session, _) = Session::open(&mut cluster.lease(node)).await;
+            for _ in 0..2 {
+                session.send(Command::Renew(renew(long))).await;
+            }
+            delay_in(session.ask(Command::Renew(renew(long))).await).is_none().then_some(())
+        };
+        eventually("a third renewal without a delay", is_undelayed).await;
+
+        let max_commit_delay = Some(prost_types::Duration { seconds: -1, nanos: 0 });
+        let negative = client.renew(pb::RenewRequest { max_commit_delay, ..renew(None) });
+        let status = within(negative).await.expect_err("a bad field");
+        assert!(status.message().contains("max_commit_delay"), "{status}");
+    }
 }
 
 /// A stream of many small attempts, each in its own HTTP/2 frame. `sent` counts the attempts that
@@ -560,7 +627,11 @@ async fn an_unread_session_does_not_block_other_streams_on_its_connection() {
     let (mut other, _) = Session::open(&mut client).await;
     let sent = Arc::default();
     let attempts = flood(ATTEMPTS, &sent, |_| {
-        Command::Renew(pb::RenewRequest { tokens: vec![1_000_000], request_ids: vec![] })
+        Command::Renew(pb::RenewRequest {
+            tokens: vec![1_000_000],
+            request_ids: vec![],
+            max_commit_delay: None,
+        })
     });
     let unread = within(client.session(attempts)).await.expect("open");
     // Checks the progress in parts, because all attempts together can exceed the timeout on a busy
@@ -609,7 +680,8 @@ async fn all_requests_are_rate_limited_except_renew_release_and_cancel() {
     let mut client = cluster.lease(0);
     let (mut session, _) = Session::open(&mut client).await;
     let request_id = acquire("r").request_id;
-    let renew = pb::RenewRequest { tokens: vec![1], request_ids: Vec::new() };
+    let renew =
+        pb::RenewRequest { tokens: vec![1], request_ids: Vec::new(), max_commit_delay: None };
     let release = pb::ReleaseRequest {
         resource: "r".into(),
         token: 1,

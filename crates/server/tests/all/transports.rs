@@ -43,6 +43,7 @@ fn random_request(random: &mut fastrand::Rng, step: u8, last_token: u64) -> Comm
         4..6 => Command::Renew(pb::RenewRequest {
             tokens: (0..random.u8(..3)).map(|_| token(random)).collect(),
             request_ids: (0..random.u8(..3)).map(|_| id(random).into()).collect(),
+            max_commit_delay: None,
         }),
         6 => Command::Release(pb::ReleaseRequest {
             resource,
@@ -157,7 +158,10 @@ async fn revoking_a_permission_cancels_waiting_claims_but_keeps_leases() {
             session.send(Command::Acquire(Box::new(claim))).await;
         }
         wait_for_queue_length(&client, resource, WAITING).await;
-        sessions.push((session, pb::RenewRequest { tokens: Vec::new(), request_ids }));
+        sessions.push((
+            session,
+            pb::RenewRequest { tokens: Vec::new(), request_ids, max_commit_delay: None },
+        ));
     }
     assert_eq!(get(&mut client, "shut/renewed").await.queue.len(), 100);
     let history = cluster.history("shut/renewed", true).await;

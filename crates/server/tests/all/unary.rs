@@ -22,6 +22,7 @@ async fn a_free_resource_is_granted_renewed_read_and_released() {
     let items = pb::RenewRequest {
         tokens: vec![lease.token, lease.token + 100],
         request_ids: vec![lease.request_id.clone(), vec![7; 16].into()],
+        max_commit_delay: None,
     };
     let renewed = within(client.renew(items)).await.expect("answered").into_inner();
     let held = |at: usize| match &renewed.results[at].result {
@@ -443,7 +444,10 @@ async fn every_invalid_field_is_reported_without_side_effects() {
     for (field, tokens, request_ids) in renews {
         refused_field(
             field,
-            client.renew(pb::RenewRequest { tokens, request_ids }).await.map(drop),
+            client
+                .renew(pb::RenewRequest { tokens, request_ids, max_commit_delay: None })
+                .await
+                .map(drop),
         );
     }
     let releases =

@@ -127,7 +127,8 @@ pub(crate) async fn unread_sessions(target: Target) -> Outcome<()> {
         let mut session = wire.begin(SESSION).await?;
         for attempt in 1.. {
             let tokens = vec![1 << 40; 5_000];
-            let renew = pb::RenewRequest { tokens, request_ids: Vec::new() };
+            let renew =
+                pb::RenewRequest { tokens, request_ids: Vec::new(), max_commit_delay: None };
             let command = Some(pb::session_request::Command::Renew(renew));
             let request = wire::framed(&pb::SessionRequest { attempt, command });
             session.push(request, false).await?;

@@ -41,7 +41,7 @@ pub(crate) async fn large_responses(
         let request_ids = vec![claim.request_id.clone(); claims];
         let claim = pb::AcquireRequest { holder: name, ..claim };
         wire.call::<pb::AcquireResponse>(ACQUIRE, &claim).await?;
-        let renew = pb::RenewRequest { tokens: Vec::new(), request_ids };
+        let renew = pb::RenewRequest { tokens: Vec::new(), request_ids, max_commit_delay: None };
         if number % 4 < 2 {
             return flood_session(&target, wire, || renew.clone()).await;
         }
@@ -91,5 +91,5 @@ pub(crate) fn follower(target: &Target, session: usize) -> SocketAddr {
 
 fn unknown_tokens() -> pb::RenewRequest {
     let tokens = std::iter::repeat_with(|| fastrand::u64(1 << 40..1 << 50)).take(TOKENS).collect();
-    pb::RenewRequest { tokens, request_ids: Vec::new() }
+    pb::RenewRequest { tokens, request_ids: Vec::new(), max_commit_delay: None }
 }

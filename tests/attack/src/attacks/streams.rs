@@ -71,7 +71,7 @@ pub(crate) async fn grown_buffers(target: Target) -> Outcome<()> {
 /// Each of 8,000 sessions renews the same 2,000 leases once, and so subscribes to their events.
 pub(crate) async fn subscriptions(target: Target) -> Outcome<()> {
     let tokens = acquire_leases(&target, 2_000, "").await?;
-    let renew = pb::RenewRequest { tokens, request_ids: Vec::new() };
+    let renew = pb::RenewRequest { tokens, request_ids: Vec::new(), max_commit_delay: None };
     open_sessions_with(target, 8_000, request(Command::Renew(renew))).await
 }
 

@@ -95,7 +95,11 @@ impl Holder {
     }
 
     async fn renew(&mut self) -> Result<(), Status> {
-        let message = RenewRequest { tokens: vec![self.token], request_ids: Vec::new() };
+        let message = RenewRequest {
+            tokens: vec![self.token],
+            request_ids: Vec::new(),
+            max_commit_delay: None,
+        };
         let answer = if self.protocol == Protocol::Http {
             let answer = tokio::time::timeout(ATTEMPT_TIMEOUT, self.post(&message)).await;
             let answer = answer.map_err(|_| Status::deadline_exceeded("no answer"))?;

@@ -13,6 +13,7 @@
 mod session;
 
 use std::io;
+use std::time::Duration;
 
 use leasehold_bench::locks::{LockRequest, Locks, OpError, RenewSummary};
 
@@ -92,7 +93,7 @@ impl Locks for ZooKeeper {
         Ok(self.wait_in_queue(&path).await?)
     }
 
-    async fn renew(&self, _held: &[String]) -> Result<RenewSummary, OpError> {
+    async fn renew(&self, _held: &[String], _: Duration) -> Result<RenewSummary, OpError> {
         Err(OpError("NOTHING_TO_RENEW"))
     }
 

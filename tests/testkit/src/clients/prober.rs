@@ -217,7 +217,8 @@ impl Prober {
         };
         self.journal.write(&Record::Renew(call.clone()))?;
         let tokens = Vec::from_iter(token.map(Token::get));
-        let request = pb::RenewRequest { tokens, request_ids: Vec::from_iter(id) };
+        let request =
+            pb::RenewRequest { tokens, request_ids: Vec::from_iter(id), max_commit_delay: None };
         let mut node = self.node();
         let response = self.await_response(node.renew(request), |response| response).await;
         call.outcome = match response {

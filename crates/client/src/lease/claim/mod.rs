@@ -19,6 +19,8 @@
 //!   request.
 //! * Renewals begin only after the Acquire was answered. Before that, the response "unknown id"
 //!   could also mean that the Acquire has not arrived yet.
+//! * A routine renewal allows the node a commit delay, so that many renewals share a log entry. It
+//!   is sent earlier by that delay, so the time that is left for retries stays the same.
 //! * A granted claim becomes `Held` only when a response shows that at least half of the ttl is
 //!   left. For a pushed grant, the validity comes from the last response received while queued. If
 //!   less is left, the claim is renewed first. If the cause is network delay, the claim is renewed
@@ -40,6 +42,7 @@ mod responses;
 
 use std::time::Duration;
 
+use leasehold_api::routine_commit_delay;
 use leasehold_clock::Reading;
 use leasehold_types::{
     Acquire, EndReason, Fault, FencingToken, LeaseTtl, Refusal, RequestId, WaitLimit,
@@ -153,6 +156,8 @@ pub(crate) struct Claim {
     logged_grace_period: bool,
     /// The attempt in flight. Nothing else is sent until it is answered or times out.
     in_flight: Option<u64>,
+    /// Whether the node may delay the latest attempt.
+    may_be_delayed: bool,
     /// Whether to renew again immediately. Set if an event or a new stream may have made the
     /// pending response stale.
     must_renew_again: bool,
@@ -269,6 +274,7 @@ impl Claim {
             saw_old_member: false,
             logged_grace_period: false,
             in_flight: None,
+            may_be_delayed: false,
             must_renew_again: false,
             send_at: step.at,
             not_before: step.at,
@@ -336,6 +342,7 @@ impl Claim {
     /// message.
     pub(crate) fn begin_attempt(&mut self, attempt: u64, step: &Step<'_>) -> Option<Command> {
         self.in_flight = Some(attempt);
+        self.may_be_delayed = false;
         self.must_renew_again = false;
         self.send_at = step.at;
         self.not_before = step.at + SEND_INTERVAL_MIN;
@@ -355,6 +362,22 @@ impl Claim {
             }
             Phase::Accepted | Phase::Held { .. } | Phase::Over => None,
         }
+    }
+
+    /// Marks a renewal as sent, with the maximum commit delay of its message.
+    pub(crate) fn begin_renewal(&mut self, attempt: u64, delay: Duration, step: &Step<'_>) {
+        self.begin_attempt(attempt, step);
+        self.may_be_delayed = !delay.is_zero();
+    }
+
+    /// How long the node may delay a renewal that is sent now. Zero for a retry, for a late renewal,
+    /// and whenever the client needs the claim's current state.
+    pub(crate) fn max_commit_delay(&self, at: Duration, now: &Reading) -> Duration {
+        let is_routine = !self.must_renew_again
+            && (self.is_held() || self.is_waiting() && !self.wait_is_over(at));
+        let validity = self.validity.filter(|validity| is_routine && !validity.is_uncertain());
+        let until_due = validity.map_or(Duration::ZERO, |it| it.renew_at().remaining(now));
+        routine_commit_delay(self.ttl()).min(until_due)
     }
 
     /// Whether the next renewal may be sent a little early, together with others. False while the
@@ -431,6 +454,8 @@ impl Claim {
         let is_accepted = matches!(self.phase, Phase::Accepted | Phase::Held { .. });
         if is_accepted {
             self.send_at = self.send_at.min(step.at);
+            // The claim does not wait for a delayed renewal. The next one ends that delay.
+            self.in_flight.take_if(|_| self.may_be_delayed);
         }
         self.must_renew_again = is_accepted || self.in_flight.is_none();
     }
@@ -506,8 +531,8 @@ impl Claim {
         }
     }
 
-    /// Schedules the next renewal: a third of the ttl after the last successful one, minus jitter.
-    /// If that time has already passed, schedules the renewal after a backoff.
+    /// Schedules the next renewal: a third of the ttl after the last successful one, minus jitter
+    /// and the commit delay. If that time has already passed, schedules it after a backoff.
     fn schedule_renewal(&mut self, step: &Step<'_>) {
         let Some(validity) = self.validity else { return };
         let due = validity.renew_at().remaining(&step.now);
@@ -518,7 +543,7 @@ impl Claim {
             let most = u64::try_from((self.ttl() / 30).as_nanos()).unwrap_or(u64::MAX);
             // Derive the jitter from the random request id, which saves a system call.
             let jitter = u128::from_le_bytes(*self.acquire.request.as_bytes()) as u64 % most.max(1);
-            due.saturating_sub(Duration::from_nanos(jitter))
+            due.saturating_sub(Duration::from_nanos(jitter) + routine_commit_delay(self.ttl()))
         };
         self.send_at = if self.must_renew_again { step.at } else { step.at + pause };
         let wait_over = self.asked_at + requested_wait(&self.acquire) + WAIT_OVER_MARGIN;

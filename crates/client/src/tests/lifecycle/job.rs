@@ -1,6 +1,7 @@
 //! One acquire of the application, and the oracle for its result and its messages.
 
 use std::task::Context;
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use leasehold_api::Problem;
@@ -12,7 +13,7 @@ use super::network::lease_time;
 use super::{Facts, REQUEST_TIMEOUT};
 use crate::lease::claim::WorkReport;
 use crate::tests::support::ms;
-use crate::{Client, Error, LeaseGuard, LostReason};
+use crate::{Client, Error, LeaseGuard, LeaseState, LostReason};
 
 const LOCK_DELAY: u64 = 7;
 
@@ -122,7 +123,10 @@ impl Job {
         }
     }
 
-    pub fn on_renewal_sent(&self, facts: &Facts<'_>) {
+    pub fn on_renewal_sent(&self, max_commit_delay: Duration, facts: &Facts<'_>) {
+        if !max_commit_delay.is_zero() {
+            self.check_commit_delay(max_commit_delay, facts);
+        }
         match &self.lease {
             Some(lease) => lease.on_renewal_sent(facts),
             None => assert!(
@@ -130,6 +134,22 @@ impl Job {
                 "an unwanted claim is renewed"
             ),
         }
+    }
+
+    fn check_commit_delay(&self, delay: Duration, facts: &Facts<'_>) {
+        let ttl = ms(self.options.ttl);
+        assert!(delay <= ttl / 100, "a commit delay of {delay:?}");
+        let Some(lease) = &self.lease else {
+            let marked_for = self.request.and_then(|id| facts.cluster.disconnected_for(id));
+            // After a fault, the client may not have heard of the mark.
+            let is_known = marked_for.is_some_and(|time| facts.is_calm_for(time + REQUEST_TIMEOUT));
+            assert!(!is_known, "the renewal of a disconnected waiter is delayed");
+            return facts.states.reach("commit delay for a waiter");
+        };
+        assert!(!matches!(lease.published(), LeaseState::Uncertain { .. }), "a retry is delayed");
+        let left = lease.left(facts);
+        assert!(left.is_none_or(|left| left >= ttl * 2 / 3 + delay), "a late renewal is delayed");
+        facts.states.reach("commit delay for a lease");
     }
 
     pub fn on_end_sent(&mut self, by_token: bool, report: WorkReport, facts: &Facts<'_>) {

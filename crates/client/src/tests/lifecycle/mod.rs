@@ -11,6 +11,7 @@
 //! - A lease ends as abandoned, unless the application has released it before its own stop notice.
 //! - The results of `acquire`, `release`, `flush` and `close` are timely and true.
 //! - A waiting claim that is marked as disconnected is renewed immediately.
+//! - Only a routine renewal allows a commit delay, and two thirds of the ttl are left after it.
 //! - An acquire is denied only while the client has no valid credential, and then soon.
 //! - Each stop notice and each loss is logged once, with its cause. The statistics are exact.
 //!
@@ -96,6 +97,8 @@ const REQUIRED_STATES: &[&str] = &[
     "request with an old credential",
     "denial of a waiter",
     "disconnected waiter",
+    "commit delay for a lease",
+    "commit delay for a waiter",
 ];
 
 #[test]
@@ -386,8 +389,8 @@ fn on_sent(command: &Command, jobs: &mut [Job], facts: &Facts<'_>) {
         Command::Acquire(sent) => {
             jobs[sent.holder.as_str().parse::<usize>().unwrap()].on_acquire_sent(sent, facts);
         }
-        Command::Renew(ids) => {
-            ids.iter().for_each(|id| owner(jobs, *id).unwrap().on_renewal_sent(facts))
+        Command::Renew(ids, delay) => {
+            ids.iter().for_each(|id| owner(jobs, *id).unwrap().on_renewal_sent(*delay, facts))
         }
         &Command::Release { token, work_stopped, is_abandoned, .. } => {
             let id = facts.cluster.granted[token.get() as usize - 1];
@@ -423,7 +426,7 @@ fn on_response(response: &Response, jobs: &mut [Job], facts: &Facts<'_>) {
         (Command::Acquire(sent), Reply::Failed { problem, .. }) => {
             report(sent.request, Err(problem))
         }
-        (Command::Renew(ids), Reply::Renewed(results)) => {
+        (Command::Renew(ids, _), Reply::Renewed(results, _)) => {
             ids.iter().zip(results).for_each(|(id, result)| report(*id, result.as_ref()));
         }
         _ => {}

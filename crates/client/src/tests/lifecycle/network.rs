@@ -1,5 +1,7 @@
 //! The network with its faults, and the cluster behind it.
 
+use std::time::Duration;
+
 use futures_util::{FutureExt, StreamExt};
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::{Problem, duration_from_ms, id_to_wire, proof_to_wire};
@@ -67,6 +69,7 @@ impl Network {
                 let (attempt, command) = (raw.attempt, wire::command(raw));
                 commands.push(command.clone());
                 let delay = if let Some(Fault::LateRequests(delay)) = fault { delay } else { 0 };
+                let delay = delay + commit_delay(&command, now).as_millis() as u64;
                 let request = Request { command, sent_at: now, session, attempt, fault };
                 self.in_flight.push((now + delay, request, None));
             }
@@ -140,7 +143,13 @@ impl Network {
                 self.cluster.apply(command);
                 outcome_unknown("the leader changed").into()
             }
-            (_, command) => return self.cluster.apply(command),
+            (_, command) => {
+                let mut reply = self.cluster.apply(command);
+                if let Reply::Renewed(_, delay) = &mut reply {
+                    *delay = commit_delay(command, request.sent_at);
+                }
+                return reply;
+            }
         };
         Reply::Failed { problem, retry_after: None }
     }
@@ -207,9 +216,17 @@ impl Network {
     }
 }
 
+/// The node uses all of the allowed commit delay, unless another entry happens to leave.
+fn commit_delay(command: &Command, sent_at: u64) -> Duration {
+    match command {
+        Command::Renew(_, delay) if !sent_at.is_multiple_of(4) => *delay,
+        _ => Duration::ZERO,
+    }
+}
+
 /// An event of an unknown kind about the first claim of a renewal. It has the fields of a grant.
 fn unknown_event(command: &Command) -> Option<pb::session_response::Message> {
-    let Command::Renew(requests) = command else { return None };
+    let Command::Renew(requests, _) = command else { return None };
     Some(pb::session_response::Message::Pushed(Box::new(pb::Event {
         kind: 99,
         request_id: id_to_wire(requests[0]),

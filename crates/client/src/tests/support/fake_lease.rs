@@ -3,6 +3,8 @@
 //!
 //! All nodes share one clock, which the test sets, and one simple [`Model`] per resource.
 
+use std::time::Duration;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -237,7 +239,7 @@ impl FakeCluster {
 
     pub fn renewals(&self) -> Vec<Vec<RequestId>> {
         self.commands(|command| match command {
-            Command::Renew(requests) => Some(requests.clone()),
+            Command::Renew(requests, _) => Some(requests.clone()),
             _ => None,
         })
     }
@@ -331,8 +333,8 @@ impl Shared {
             model.advance_to(now);
         }
         let answer = match command {
-            Command::Renew(requests) => {
-                Reply::Renewed(requests.iter().map(|id| self.renew(*id)).collect())
+            Command::Renew(requests, _) => {
+                Reply::Renewed(requests.iter().map(|id| self.renew(*id)).collect(), Duration::ZERO)
             }
             Command::Acquire(ask) => {
                 self.by_request.insert(ask.request, ask.resource.to_string());
@@ -357,8 +359,8 @@ impl Shared {
     fn renew(&mut self, id: RequestId) -> Result<leasehold_types::ClaimAnswer, Problem> {
         let resource = self.by_request.get(&id).cloned().unwrap_or_default();
         let model = self.resources.entry(resource).or_default();
-        match model.apply(&Command::Renew(vec![id])) {
-            Reply::Renewed(mut results) => results.remove(0),
+        match model.apply(&Command::Renew(vec![id], Duration::ZERO)) {
+            Reply::Renewed(mut results, _) => results.remove(0),
             _ => unreachable!("a renewal is answered as one"),
         }
     }
@@ -469,8 +471,8 @@ impl LeaseService for FakeNode {
         request: Request<pb::RenewRequest>,
     ) -> Result<Response<pb::RenewResponse>, Status> {
         let renew = renew_from_wire(request.into_inner(), Caller::NODE).map_err(status)?;
-        match self.unary(Command::Renew(renew.requests)).await? {
-            Reply::Renewed(results) => Ok(Response::new(renew_response(results))),
+        match self.unary(Command::Renew(renew.requests, Duration::ZERO)).await? {
+            Reply::Renewed(results, _) => Ok(Response::new(renew_response(results))),
             _ => Err(Status::internal("an odd answer")),
         }
     }

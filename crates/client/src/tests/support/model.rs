@@ -1,5 +1,7 @@
 //! A simple model of a lease cluster with one resource.
 
+use std::time::Duration;
+
 use std::collections::BTreeMap;
 
 use crate::lease::message::{Command, Reply};
@@ -107,8 +109,9 @@ impl Model {
                 Ok(claim) => Reply::Acquired(claim),
                 Err(refusal) => Reply::Failed { problem: refusal.into(), retry_after: None },
             },
-            Command::Renew(requests) => Reply::Renewed(
+            Command::Renew(requests, _) => Reply::Renewed(
                 requests.iter().map(|id| self.renew(*id).map_err(Problem::from)).collect(),
+                Duration::ZERO,
             ),
             Command::Release { token, .. } => {
                 let id = self.claims.iter().find(|claim| claim.token == Some(*token));

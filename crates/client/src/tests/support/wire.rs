@@ -3,7 +3,7 @@
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::{
     CheckedCancel, CheckedRelease, Failure, Problem, acquire_from_wire, claim_from_answer,
-    renew_from_wire,
+    duration_from_std, max_commit_delay_from_wire, renew_from_wire,
 };
 use leasehold_types::Caller;
 
@@ -14,7 +14,8 @@ pub fn command(request: pb::SessionRequest) -> Command {
     let command = match request.command.expect("a command") {
         Wire::Acquire(raw) => acquire_from_wire(*raw, Caller::NODE).map(Command::Acquire),
         Wire::Renew(raw) => {
-            renew_from_wire(raw, Caller::NODE).map(|renew| Command::Renew(renew.requests))
+            let delay = max_commit_delay_from_wire(&raw).expect("a valid delay");
+            renew_from_wire(raw, Caller::NODE).map(|renew| Command::Renew(renew.requests, delay))
         }
         Wire::Release(raw) => CheckedRelease::try_from(raw).map(
             |CheckedRelease { resource, token, work_stopped, is_abandoned }| Command::Release {
@@ -46,7 +47,7 @@ pub fn renew_response(
             Err(problem) => Wire::Refused(Failure::from(&problem).into()),
         }),
     });
-    pb::RenewResponse { results: results.collect(), revision: 1 }
+    pb::RenewResponse { results: results.collect(), revision: 1, commit_delay: None }
 }
 
 pub fn response(attempt: u64, answer: Reply) -> pb::SessionResponse {
@@ -56,7 +57,10 @@ pub fn response(attempt: u64, answer: Reply) -> pb::SessionResponse {
             claim: Some(claim_from_answer(&claim)),
             revision: 1,
         }),
-        Reply::Renewed(results) => Message::Renewed(renew_response(results)),
+        Reply::Renewed(results, delay) => {
+            let commit_delay = Some(duration_from_std(delay));
+            Message::Renewed(pb::RenewResponse { commit_delay, ..renew_response(results) })
+        }
         Reply::Released { was_held } => {
             Message::Released(pb::ReleaseResponse { was_held, revision: 1 })
         }

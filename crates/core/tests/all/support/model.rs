@@ -132,7 +132,13 @@ impl Model {
 
     fn outcome(&self, answer: Answer) -> Outcome {
         let revision = Revision(self.revision);
-        Outcome { revision, last_revision: revision, at: LeaseTime(self.now), answer }
+        Outcome {
+            revision,
+            last_revision: revision,
+            at: LeaseTime(self.now),
+            commit_delay_us: 0,
+            answer,
+        }
     }
 
     fn renew(&mut self, renew: &Renew, events: &mut Vec<Event>) -> Answer {

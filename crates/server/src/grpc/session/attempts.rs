@@ -3,6 +3,8 @@
 //! Renewals have a separate limit, so that a client that floods its stream with acquires can still
 //! renew what it holds.
 
+use std::time::Duration;
+
 use leasehold_access::rpcs::Rpc;
 use leasehold_api::Problem;
 use leasehold_api::pb::lease::v1::session_response::Message;
@@ -81,15 +83,18 @@ impl Attempts {
         node: &Node,
         source: Source,
         number: u64,
-        command: Command,
+        (command, max_commit_delay): (Command, Duration),
         encode: Encode,
         counted: (&'static Rpc, Instant),
     ) -> Result<(), Fault> {
         let (claims, by_token) = (renewed_claim_count(&command), renewed_by_token(&command));
         let releases = token_released_by(&command);
         self.admit(claims > 0)?;
+        // Delayed renewals must not use up the limit, because the next renewal would be refused.
+        let has_room = self.renewals < self.renewals_max.value / 2;
+        let delay = if has_room { max_commit_delay } else { Duration::ZERO };
         let entry = self.in_flight.vacant_entry();
-        node.propose_into(source, command, &self.outcomes, entry.key())?;
+        node.propose_into(source, command, delay, &self.outcomes, entry.key())?;
         entry.insert(Attempt { number, encode, counted, by_token, releases, claims });
         self.renewals += usize::from(claims > 0);
         self.claims += claims;

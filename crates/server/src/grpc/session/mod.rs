@@ -46,7 +46,7 @@ use tonic::{Status, Streaming};
 use crate::disconnects;
 use crate::hub::{EventReceiver, Subscriber, is_end};
 use crate::leadership::Cluster;
-use crate::pipeline::{Call, LeaseCommand, Pipeline, encode};
+use crate::pipeline::{Call, LeaseCommand, Pipeline, encode, latency};
 use attempts::{Attempt, Attempts, Completion, Encode, token_released_by};
 use backoff::Backoff;
 use released_tokens::ReleasedTokens;
@@ -336,13 +336,13 @@ impl Session {
     ) -> Result<(), Problem> {
         let Self { pipeline, context, attempts, released_tokens, .. } = self;
         let rpc = const { &C::RPC };
-        let begun = pipeline.before_log(context, request).and_then(|command| {
+        let begun = pipeline.before_log(context, request).and_then(|(command, delay)| {
             let released = token_released_by(&command);
             attempts.begin(
                 &pipeline.node,
                 context.source(),
                 number,
-                command,
+                (command, delay),
                 encode,
                 (rpc, now),
             )?;
@@ -383,9 +383,10 @@ impl Session {
             if claims > 1 && self.context.call.is_bursting() {
                 replies.push_all(std::mem::take(&mut answers))?;
             }
-            let answer = self.answer(&attempt, outcome, &mut new_claims).await;
             let (rpc, began) = attempt.counted;
-            self.pipeline.count(&self.context, rpc, answer.as_ref().err(), now - began);
+            let took = latency(now - began, outcome.as_ref().ok());
+            let answer = self.answer(&attempt, outcome, &mut new_claims).await;
+            self.pipeline.count(&self.context, rpc, answer.as_ref().err(), took);
             let message = Some(answer.unwrap_or_else(|problem| failure_message(&problem)));
             answers.push(pb::SessionResponse { attempt: attempt.number, message });
             next = if self.should_yield(items) { None } else { self.attempts.try_next() };

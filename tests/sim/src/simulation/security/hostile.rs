@@ -260,7 +260,7 @@ impl HostileClients {
     fn renew(&mut self) -> lease::RenewRequest {
         let tokens = (0..self.rng.u8(1..=3)).map(|_| self.lease().token).collect();
         let request_ids = (0..self.rng.u8(..3)).map(|_| self.request_id()).collect();
-        lease::RenewRequest { tokens, request_ids }
+        lease::RenewRequest { tokens, request_ids, max_commit_delay: None }
     }
 
     fn release(&mut self) -> lease::ReleaseRequest {
