@@ -112,6 +112,15 @@ async fn each_workload_reports_its_counts_on_an_existing_cluster() {
         nothing_refused(rows)
     })
     .await;
+    let run = async |ttl: &str| {
+        let mut arguments = vec!["--output=json", "bench", "hold", "--over=library", "--ttl", ttl];
+        arguments.extend(["--clients=4", "--resources=8", "--duration=1s", "--timeout=1m"]);
+        cluster.cli(&arguments).await
+    };
+    run_until_enough_samples(run, |rows| {
+        ensure(count(rows, ["hold", "library", "lease", "ok"]) == 8, "the library has lost none")
+    })
+    .await;
 
     let document: serde_json::Value =
         serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();

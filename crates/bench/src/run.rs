@@ -80,6 +80,13 @@ impl Run {
         Ok(links)
     }
 
+    /// Creates a client of the library for each connection. Fails fast if no node responds.
+    pub(crate) async fn library_clients(&self) -> Result<Vec<leasehold_client::Client>, Error> {
+        Link::open(&self.target, &self.settings).await.map_err(Error::Unavailable)?;
+        let connections = self.settings.connections.min(self.settings.clients);
+        (0..connections).map(|_| self.library_client()).collect()
+    }
+
     /// Creates a `leasehold_client::Client`.
     pub(crate) fn library_client(&self) -> Result<leasehold_client::Client, Error> {
         let config = ClientConfig {

@@ -129,7 +129,7 @@ impl Settings {
                 ("--over", "cannot run over http; use session or unary".to_owned())
             }
             _ if self.over == Transport::Library
-                && !matches!(workload, Pair | Handover | Queue | Store) =>
+                && !matches!(workload, Pair | Handover | Queue | Hold | Store) =>
             {
                 ("--over", "cannot run over library; use session or unary".to_owned())
             }

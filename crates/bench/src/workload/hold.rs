@@ -4,15 +4,16 @@
 //! The `acquire` row shows the latency of acquiring the leases. The `renew` row counts each renewed
 //! lease once. Its latency starts when the renewal was due, and leaves out the commit delay. The
 //! `lease` row shows how many leases are still held at the end and how many are `lost`. The
-//! `renew_before` row counts the renewals during the acquire phase.
+//! `renew_before` row counts the renewals during the acquire phase. The library renews by itself,
+//! so it has no rows for renewals.
 
 use std::sync::Arc;
 
 use leasehold_api::routine_commit_delay;
 
-use super::renew::{LOST, acquire_all, release_all};
+use super::renew::{Holder, LOST, acquire_all, release_all};
 use crate::error::Error;
-use crate::recorder::{Recorder, Row};
+use crate::recorder::{OK, Recorder, Row};
 use crate::run::{Run, in_parallel};
 use crate::time::Clock;
 
@@ -52,4 +53,35 @@ pub(super) async fn run(run: &Run) -> Result<Vec<Row>, Error> {
     }
     release_all(holders).await;
     Ok(taking.read().into_iter().chain(keeping.read()).collect())
+}
+
+pub(super) async fn run_over_library(
+    run: &Run,
+    links: &[leasehold_client::Client],
+) -> Result<Vec<Row>, Error> {
+    let recorder = Arc::<Recorder>::default();
+    let shown = run.show(": acquiring the leases", &recorder);
+    let (start, every, clients) = (run.clock.now(), run.settings.ttl / 3, run.settings.clients);
+    let acquiring = run.clients(links).enumerate().map(|(at, client)| {
+        let (share, recorder) = (run.resources_of_client(at), Arc::clone(&recorder));
+        async move {
+            // The clients start at different times, so that their renewals are spread evenly.
+            client.clock.until(start + every * at as u32 / clients as u32).await;
+            let mut holder = Holder { client, resources: Vec::new(), held: Vec::new() };
+            for resource in share {
+                holder.acquire(resource, &recorder).await;
+            }
+            holder
+        }
+    });
+    let holders = in_parallel(acquiring).await;
+    drop(shown);
+    let shown = run.show(": holding the leases", &recorder);
+    run.clock.until(run.window().end).await;
+    drop(shown);
+    for lease in holders.iter().flat_map(|holder| &holder.held) {
+        recorder.count("lease", if lease.state().may_act() { OK } else { "lost" }, 1);
+    }
+    release_all(holders).await;
+    Ok(recorder.read())
 }

@@ -36,15 +36,16 @@ pub fn run<'a>(
     async move {
         let run = &Run::new(workload, transport, settings, target.clone())?;
         run.report(match workload {
+            Workload::Hold if settings.over == Transport::Library => {
+                hold::run_over_library(run, &run.library_clients().await?).await?
+            }
             Workload::Hold => hold::run(run).await?,
             Workload::Expire => expire::run(run).await?,
             Workload::Watch => watch::run(run).await?,
             Workload::Store => store::run(run).await?,
             Workload::Failover => failover::run(run, cluster).await?,
             _ if settings.over == Transport::Library => {
-                // Open the links first, to fail fast if no node responds.
-                let clients = run.links().await?.into_iter().map(|_| run.library_client());
-                run_lock_workload(run, &clients.collect::<Result<Vec<_>, _>>()?).await?
+                run_lock_workload(run, &run.library_clients().await?).await?
             }
             _ => run_lock_workload(run, &run.links().await?).await?,
         })
