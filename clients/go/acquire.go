@@ -338,7 +338,7 @@ func (c *Client) refresh(ctx context.Context, lease *Lease, deadline time.Time) 
 		}
 		renewed, err := run[renewResponse](ctx, c.cluster, &call{
 			method: "Renew", deadline: deadline,
-			request: func() any { return renewRequest{[][]byte{lease.requestID}} },
+			request: func() any { return renewRequest{RequestIDs: [][]byte{lease.requestID}} },
 		})
 		if err != nil {
 			return err

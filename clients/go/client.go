@@ -161,7 +161,7 @@ func (c *Client) cancel(request cancelRequest, ttl time.Duration, about ...any) 
 // end reason. Without a response, it returns false.
 func (c *Client) wasEndedByOthers(requestID []byte, deadline time.Time) bool {
 	renewed, err := run[renewResponse](c.cluster.ctx, c.cluster, &call{
-		method: "Renew", deadline: deadline, request: func() any { return renewRequest{[][]byte{requestID}} },
+		method: "Renew", deadline: deadline, request: func() any { return renewRequest{RequestIDs: [][]byte{requestID}} },
 	})
 	if err != nil || len(renewed.response.Results) != 1 || renewed.response.Results[0].Refused == nil {
 		return false

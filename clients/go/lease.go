@@ -402,7 +402,7 @@ func (l *Lease) extend(sent clock.Reading, answer wireLease, now clock.Reading) 
 	}
 	renewAfter := validFor - l.ttl*2/3
 	l.validUntil, l.overdueAt = sent.Add(validFor), sent.Add(renewAfter+l.ttl/6)
-	l.schedule = schedule{sendAt: sent.Add(renewAfter)}
+	l.schedule = schedule{sendAt: sent.Add(renewAfter - routineCommitDelay(l.ttl)), dueAt: sent.Add(renewAfter)}
 	if l.confirmedAt = sent; now.Since(l.failedAt) >= now.Since(sent) {
 		l.failures = faults{}
 	}

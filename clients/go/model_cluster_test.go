@@ -64,6 +64,7 @@ type message struct {
 	method, node string
 	body         struct {
 		Resource, RequestID, TTL, LockDelay, HoldAtLeast, Token string
+		MaxCommitDelay                                          string
 		RequestIDs                                              []string
 		WorkStopped, IsAbandoned                                bool
 	}
@@ -178,6 +179,10 @@ func (m *model) send(r *message) {
 		m.onRequest(c, r)
 	}
 	switch r.network {
+	case healthy:
+		if r.variant == 0 {
+			r.dueAt += r.maxCommitDelay()
+		}
 	case slow:
 		r.dueAt += 700 * time.Millisecond
 	case holdsRequests, holdsResponses:
@@ -190,6 +195,11 @@ func (m *model) send(r *message) {
 		m.apply(r)
 	}
 	m.inFlight = append(m.inFlight, r)
+}
+
+func (r *message) maxCommitDelay() time.Duration {
+	delay, _ := time.ParseDuration(r.body.MaxCommitDelay)
+	return delay
 }
 
 func (m *model) holderOf(r *message) *holder {

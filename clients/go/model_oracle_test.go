@@ -22,6 +22,7 @@ var importantStates = []string{
 	"an aged grant is renewed before Acquire returns",
 	"a cancelled Acquire withdraws its claim",
 	"one request renews several leases",
+	"a renewal may be delayed",
 	"a renewal succeeds after its hedged request was sent",
 	"a renewal arrives after a newer one",
 	"a renewal succeeds after a stop notice",
@@ -235,13 +236,20 @@ func (m *model) onRequest(c *claim, r *message) {
 		m.require(h, !c.isLost, "a lost lease is not renewed")
 		m.require(h, m.now() < c.holdUntil, "renewals stop after MaxHold")
 		m.require(h, !c.isRevoked, "a revoked lease is not renewed")
-		m.require(h, c.validUntil-m.now() <= c.ttl*3/4, "a fresh lease is not renewed")
+		m.require(h, c.validUntil-m.now() <= c.ttl*3/4+c.ttl/100, "a fresh lease is not renewed")
 		m.require(h, c.renewal == nil || c.renewal.node != r.node, "a retry goes to the next node (rule 7)")
 		m.reach(len(r.claims) > 1, "one request renews several leases")
+		delay := r.maxCommitDelay()
+		m.require(h, delay == 0 || c.renewal == nil && delay <= min(c.ttl/100, c.renewBy-m.now()),
+			"only a routine renewal may be delayed, and only until it is due (rule 7)")
+		m.reach(delay > 0, "a renewal may be delayed")
 		if c.isInUse && c.renewal != nil && !c.hasRenewalFailed {
 			m.stats.FailedRenewals++
 		}
-		c.renewal, c.renewBy, c.hasRenewalFailed = r, m.now()+c.ttl/6, false
+		if c.renewal == nil { // The timeout begins after the delay that this lease allows.
+			delay = min(max(c.renewBy-m.now(), 0), c.ttl/100)
+		}
+		c.renewal, c.renewBy, c.hasRenewalFailed = r, m.now()+delay+c.ttl/6, false
 	case r.method == "Cancel":
 		m.require(h, !c.isInUse || c.isLost && isClosed(h.lost), "a lease is invalid before its Cancel (rule 9)")
 		m.require(h, !c.isKept, "a refused token does not free the resource")

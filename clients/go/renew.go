@@ -16,11 +16,18 @@ const (
 	never time.Duration = math.MaxInt64
 	// The maximum number of leases in one Renew call. The cluster allows 5,000.
 	renewalLeasesMax = 1_000
+	// The longest time for which a node delays a renewal.
+	commitDelayMax = 250 * time.Millisecond
 )
+
+// routineCommitDelay returns how long a node may delay a routine renewal, so that many renewals share a log entry.
+func routineCommitDelay(ttl time.Duration) time.Duration { return min(ttl/100, commitDelayMax) }
 
 // A schedule says when and where a lease is renewed next. A response that extends the lease resets it.
 type schedule struct {
-	sendAt    clock.Moment
+	sendAt clock.Moment
+	// The first attempt is sent early, and the node may delay it until dueAt. Retries and late renewals have no delay.
+	dueAt     clock.Moment
 	latest    *renewal // nil before the first attempt
 	faults    int
 	hasFailed bool // whether the latest attempt has got an error
@@ -28,12 +35,13 @@ type schedule struct {
 
 // A renewal is one attempt to renew some leases.
 type renewal struct {
-	link      *link
-	clusterID string
-	isRetry   bool
-	began     time.Time
-	leases    []*Lease
-	backoff   time.Duration // after a failure; the same for all leases, so that they are retried together
+	link           *link
+	clusterID      string
+	isRetry        bool
+	began          time.Time
+	leases         []*Lease
+	maxCommitDelay time.Duration // the shortest that one of the leases allows
+	backoff        time.Duration // after a failure; the same for all leases, so that they are retried together
 }
 
 // keep registers a new lease with the renewer. The caller must already be counted in c.claims, which Close waits for.
@@ -142,10 +150,10 @@ func (c *Client) visit(now clock.Reading) time.Duration {
 	var renewals []*renewal
 	for _, l := range soon {
 		l.mu.Lock()
-		timeout := min(l.ttl/6, hedgeMax)
+		timeout, delay := min(l.ttl/6, hedgeMax), min(routineCommitDelay(l.ttl), l.schedule.dueAt.Remaining(now))
 		var previous *node
 		if latest := l.schedule.latest; latest != nil {
-			previous = latest.link.node
+			previous, delay = latest.link.node, 0
 			if !l.schedule.hasFailed {
 				latest.link.timedOut(timeout)
 				l.recordFailure(previous, previous.silence(timeout), now)
@@ -155,11 +163,11 @@ func (c *Client) visit(now clock.Reading) time.Duration {
 		if r == nil || len(r.leases) == renewalLeasesMax {
 			n, clusterID := c.cluster.pick(previous)
 			r = &renewal{link: n.link(renewalLane), clusterID: clusterID, isRetry: previous != nil, began: time.Now()}
-			open[previous], renewals = r, append(renewals, r)
+			r.maxCommitDelay, open[previous], renewals = delay, r, append(renewals, r)
 		}
-		r.leases = append(r.leases, l)
-		l.schedule.latest, l.schedule.hasFailed, l.schedule.sendAt = r, false, now.Add(timeout)
-		next = min(next, timeout)
+		r.leases, r.maxCommitDelay = append(r.leases, l), min(r.maxCommitDelay, delay)
+		l.schedule.latest, l.schedule.hasFailed, l.schedule.sendAt = r, false, now.Add(delay+timeout)
+		next = min(next, delay+timeout)
 		l.mu.Unlock()
 	}
 	for _, r := range renewals {
@@ -171,7 +179,7 @@ func (c *Client) visit(now clock.Reading) time.Duration {
 // renew makes one attempt. Its response is applied even if later attempts have begun, but it never revives a lost
 // lease.
 func (c *Client) renew(r *renewal) {
-	var request renewRequest
+	request := renewRequest{MaxCommitDelay: duration(r.maxCommitDelay)}
 	var response renewResponse
 	var limit time.Duration
 	for _, l := range r.leases {

@@ -91,7 +91,8 @@ type wireLease struct {
 }
 
 type renewRequest struct {
-	RequestIDs [][]byte `json:"requestIds"`
+	RequestIDs     [][]byte `json:"requestIds"`
+	MaxCommitDelay duration `json:"maxCommitDelay,omitempty"`
 }
 
 type renewResponse struct {
