@@ -6,6 +6,7 @@ The systems with a leader have these methods, in which a node is an index into `
     acquire(node, name)  asks for a lock on a new connection, and returns whether it was granted
     restart(node)        starts a node that has exited
     locks()              counts the locks that are held
+    log_index()          the index of the last log entry
 """
 
 import datetime
@@ -188,11 +189,13 @@ class Leasehold(testkit.Cluster):
     def locks(self):
         return self.highest("claims")
 
-    def hold(self, leases, clients, connections=8, ttl="30s"):
+    def log_index(self):
+        return self.highest("applied_index")
+
+    def hold(self, leases, clients, connections=8, ttl="30s", over="session"):
         """Starts a load that renews this many leases until it is stopped. Returns its process when it has them."""
-        load = self.spawn(
-            "hold", "bench", "hold", "--resources", leases, "--clients", clients, "--connections", connections, "--ttl", ttl, "--duration", "1h"
-        )
+        sizes = ("--resources", leases, "--clients", clients, "--connections", connections)
+        load = self.spawn("hold", "bench", "hold", *sizes, "--ttl", ttl, "--over", over, "--duration", "1h")
         wait_for_locks(self, leases, load)
         return load
 
@@ -274,6 +277,9 @@ class Etcd(System):
         all_keys = {"key": "AA==", "range_end": "AA==", "count_only": True, "serializable": True}
         return int(post(self.endpoints[0], "/v3/kv/range", all_keys, timeout=60).get("count", 0))
 
+    def log_index(self):
+        return int(post(self.endpoints[0], "/v3/maintenance/status", {}, timeout=60)["raftIndex"])
+
     def version(self):
         return "etcd {}.{}.{}".format(*etcd_version(self.binary))
 
@@ -340,6 +346,9 @@ class ZooKeeper(System):
     def locks(self):
         """The count includes a few nodes of ZooKeeper itself."""
         return int(self.wait_for(lambda: re.search(r"Node count: (\d+)", exchange_bytes(self.clients[0], b"srvr")), "the node count")[1])
+
+    def log_index(self):
+        return int(self.wait_for(lambda: re.search(r"Zxid: (\w+)", exchange_bytes(self.clients[0], b"srvr")), "the zxid")[1], 16)
 
     def version(self):
         version_match = re.search(r"version: ([\d.]+)", exchange_bytes(self.clients[0], b"srvr"))

@@ -1,4 +1,4 @@
-"""The part `holding` of `run`: the memory of a node, and the CPU time for keeping many locks alive."""
+"""The part `holding` of `run`: the memory and the CPU time of an idle cluster, and for keeping many locks alive."""
 
 import time
 
@@ -6,37 +6,52 @@ import report
 from clusters import PEERS, cpu_of, log_progress, memory_of, wait_for_locks
 from testkit import Process, expect
 
-LOCKS_PER_CLIENT = 100
-# The system, its method in `leasehold-peers hold`, and the object that the ttl applies to.
+# The system, its method in `leasehold bench hold` or `leasehold-peers hold`, and the method's name in the table.
 HOLD_METHODS = [
-    ("leasehold", None, "lock"),
-    ("etcd", "etcd-separate", "lock"),
-    ("etcd", "etcd-shared", "client"),
-    ("zookeeper", "zookeeper", "client"),
+    ("leasehold", "library", "library"),
+    ("leasehold", "session", "session"),
+    ("etcd", "etcd-separate", "a lease for each lock"),
+    ("etcd", "etcd-shared", "a lease for each client"),
+    ("zookeeper", "zookeeper", "a session for each client"),
 ]
+
+
+def usage(cluster, period):
+    """Lets the cluster settle. Returns its CPU time per second, the memory of its largest node, and its log entries per second."""
+    time.sleep(period)
+    entries, began, cpu = cluster.log_index(), time.monotonic(), cpu_of(cluster.processes)
+    time.sleep(2 * period)
+    cpu, took = cpu_of(cluster.processes) - cpu, time.monotonic() - began
+    return f"{cpu / took * 1e3:.0f} ms", f"{memory_of(cluster.processes)} MiB", f"{(cluster.log_index() - entries) / took:.0f}"
+
+
+def usage_while_holding(cluster, way, clients, each, period):
+    locks = clients * each
+    if cluster.name == "leasehold":
+        load = cluster.hold(locks, clients, connections=clients, over=way)
+    else:
+        load = Process(cluster.directory, "hold", [PEERS, "hold", way, *cluster.endpoints, clients, each])
+        wait_for_locks(cluster, locks, load)
+    figures = usage(cluster, period)
+    load.check()
+    left = cluster.locks()
+    expect(left >= 0.99 * locks, f"{cluster.name} has kept only {left:,} of {locks:,} locks alive")
+    return figures
 
 
 def measure(start, systems, is_brief):
     """Returns the table. `start` is a context manager that gives a new cluster of a system."""
     # In `period` seconds, each client sends one heartbeat.
-    clients, period = (10, 1) if is_brief else (1000, 10)
-    locks, rows = clients * LOCKS_PER_CLIENT, []
-    for system, way, unit in [it for it in HOLD_METHODS if it[0] in systems]:
+    few, many, each, period = (10, 50, 100, 0.5) if is_brief else (1_000, 5_000, 100, 10)
+    rows = []
+    for system, way, name in [it for it in HOLD_METHODS if it[0] in systems]:
         with start(system) as cluster:
-            time.sleep(period / 2)
-            idle = memory_of(cluster.processes)
-            if way:
-                load = Process(cluster.directory, "hold", [PEERS, "hold", way, *cluster.endpoints, clients, LOCKS_PER_CLIENT])
-                wait_for_locks(cluster, locks, load)
-            else:
-                load = cluster.hold(locks, clients, connections=clients)
-            time.sleep(period)
-            before = cpu_of(cluster.processes)
-            time.sleep(2 * period)
-            cpu, memory = (cpu_of(cluster.processes) - before) / (2 * period), memory_of(cluster.processes)
-            load.check()
-            left = cluster.locks()
-            expect(left >= 0.99 * locks, f"{system} has kept only {left:,} of {locks:,} locks alive")
-            rows.append([cluster.version(), unit, f"{idle} MiB", f"{memory} MiB", f"{cpu * 1e3:.0f} ms"])
-            log_progress(", ".join(rows[-1]))
-    return report.markdown(["", "a ttl for each", "memory, idle", f"with {locks:,} locks", "CPU time per second"], rows) + "\n"
+            version, (idle_cpu, idle_memory, _) = cluster.version(), usage(cluster, period / 2)
+            cpu, memory, _ = usage_while_holding(cluster, way, few, each, period)
+        with start(system) as cluster:
+            clients_cpu, _, entries = usage_while_holding(cluster, way, many, 1, period)
+        rows.append([f"{version}, {name}", idle_cpu, cpu, clients_cpu, idle_memory, memory, entries])
+        log_progress(", ".join(rows[-1]))
+    locks, clients = f"{few * each:,} locks", f"{many:,} clients"
+    header = ["", "CPU, idle", f"CPU, {locks}", f"CPU, {clients}", "memory, idle", f"memory, {locks}", f"log entries, {clients}"]
+    return report.markdown(header, rows) + "\n"

@@ -7,7 +7,7 @@ Installs what is missing from Debian's packages, and starts three nodes of each 
 
   local     the rate of each workload, on this machine as it is
   failover  the time from SIGKILL or SIGSTOP of the leader until the next grant
-  holding   the memory of a node, and the CPU time for keeping 100,000 locks alive
+  holding   the CPU time and the memory of an idle cluster, with 100,000 locks, and with 5,000 clients
   slow      the rates with fsyncs of 2 ms and round trips of 1 ms
 
 Each part prints its table, and replaces its own figures in docs/performance.md, docs/performance.svg and
