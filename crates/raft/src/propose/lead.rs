@@ -294,9 +294,7 @@ mod tests {
             };
             // 2.1 s have eight intervals between pulses.
             assert_eq!(entries_for_100_renewals(Duration::from_secs(1)).await, 8);
-            assert!(
-                (20..=21).contains(&entries_for_100_renewals(Duration::from_millis(100)).await)
-            );
+            assert_eq!(entries_for_100_renewals(Duration::from_millis(30)).await, 50);
             assert_eq!(entries_for_100_renewals(Duration::ZERO).await, 100);
             node.shutdown().await;
         });
