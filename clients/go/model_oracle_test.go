@@ -243,6 +243,8 @@ func (m *model) onRequest(c *claim, r *message) {
 		m.require(h, delay == 0 || c.renewal == nil && delay <= min(c.ttl/100, c.renewBy-m.now()),
 			"only a routine renewal may be delayed, and only until it is due (rule 7)")
 		m.reach(delay > 0, "a renewal may be delayed")
+		m.require(h, !c.isInUse || c.renewal == nil || c.hasRenewalFailed || m.now() >= c.renewBy,
+			"the commit delay causes no hedged request (rule 7)")
 		if c.isInUse && c.renewal != nil && !c.hasRenewalFailed {
 			m.stats.FailedRenewals++
 		}
@@ -454,7 +456,11 @@ func (m *model) checkHolder(h *holder) {
 	if now >= m.polledBy {
 		m.require(h, isDone == mustStop, "the context ends on time")
 		m.require(h, isLost == c.isLost, "the lease is lost on time")
-		m.require(h, c.isLost || c.isRevoked || now >= c.holdUntil || now < c.renewBy,
+		sendBy := c.renewBy
+		if c.renewal == nil { // The first attempt is early by its commit delay.
+			sendBy -= c.ttl / 100
+		}
+		m.require(h, c.isLost || c.isRevoked || now >= c.holdUntil || now < sendBy,
 			"the lease is renewed on time (rule 7)")
 		// No deadline is pending now, so these calls hide nothing.
 		state, left := m.expectedState(c)
