@@ -15,14 +15,15 @@ use tonic::Streaming;
 use crate::error::{outcome_unknown, unreadable};
 use crate::lease::message::Command;
 use crate::lease::wire::{self, NodeMessage, Welcome};
+use crate::transport::channels::KEEPALIVE;
 
 /// Capacity of the send queue. If the node or the network is slow, the queue fills up and attempts
 /// time out.
 const OUTGOING_MAX: usize = 256;
 
-/// Interval of keepalive probes, and time limit for their responses. With the default ttl, renewals
-/// come more often and detect a silent node, so a holder sends no probes.
-const KEEPALIVE: Duration = Duration::from_secs(10);
+/// Interval of keepalive probes. With the default ttl, renewals come more often and detect a silent
+/// node, so a holder sends no probes. The time limit for a response is still [`KEEPALIVE`].
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// An open stream, on which the node has already sent its welcome message.
 #[derive(Debug)]
@@ -47,7 +48,8 @@ impl Connection {
         let unreachable = |why| Fault::Unreachable { why };
         let late = || unreachable(no_response_message(&address));
         connector.addresses(&address).await;
-        let endpoint = endpoint(&address, limit, KEEPALIVE);
+        let endpoint =
+            endpoint(&address, limit, KEEPALIVE).http2_keep_alive_interval(KEEPALIVE_INTERVAL);
         let channel =
             runtime
                 .timeout(limit, connector.connect(endpoint))
