@@ -62,6 +62,8 @@ struct ChannelState {
     outcomes: VecDeque<(usize, CommandResult)>,
     receiver: Option<Waker>,
     is_closed: bool,
+    /// See [`Outcomes::withdraw_delayed`].
+    withdraws_delayed: bool,
 }
 
 impl Channel {
@@ -102,6 +104,12 @@ impl Outcomes {
     /// Returns the next outcome if it has arrived.
     pub fn try_next(&mut self) -> Option<(usize, Result<Outcome, Fault>)> {
         self.0.state.lock().outcomes.pop_front()
+    }
+
+    /// Withdraws the renewals that still wait for the end of their commit delay, because their client
+    /// is gone. They fail when the next batch leaves.
+    pub fn withdraw_delayed(&self) {
+        self.0.state.lock().withdraws_delayed = true;
     }
 
     fn poll_next(&self, context: &Context<'_>) -> Poll<(usize, CommandResult)> {
@@ -217,6 +225,15 @@ impl Reply {
     pub(super) fn relay(&self) -> Option<&Relay> {
         let Some(Recipient::Caller(_, channel)) = &self.to else { return None };
         channel.relay.as_deref()
+    }
+
+    /// Whether the caller has called [`Outcomes::withdraw_delayed`].
+    pub(super) fn withdraws_delayed(&self) -> bool {
+        match &self.to {
+            Some(Recipient::Caller(_, channel)) => channel.state.lock().withdraws_delayed,
+            Some(Recipient::Part(_, parts)) => parts.lock().whole.withdraws_delayed(),
+            None => false,
+        }
     }
 
     /// Sends the outcome to the caller, if it still waits.

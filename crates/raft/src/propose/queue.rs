@@ -117,6 +117,10 @@ impl<I: Instant> Lanes<I> {
         let bytes = without_reserve(limits.batch_bytes_max).min(bytes_max);
         let mut budget = BatchBudget { commands, bytes, empty: true };
         fill_batch(&mut self.renewals, &mut batch, &mut budget);
+        for withdrawn in batch.extract_if(.., |renewal| renewal.waiter.is_withdrawn()) {
+            let why = "the client is gone".to_owned();
+            withdrawn.waiter.answer(Err(Fault::OutcomeUnknown { why }));
+        }
         batch.iter_mut().for_each(|renewal| renewal.waiter.end_commit_delay(now));
         self.renewals_due.take_if(|_| self.renewals.is_empty());
         budget.commands += limits.batch_commands_max - commands;
@@ -559,6 +563,8 @@ mod tests {
         Renew(u64, u64),
         Pass(u64),
         Pulse,
+        /// The client of the newest command disconnects.
+        Withdraw,
         /// The next batch is refused, and returns to the queue.
         Refusal,
     }
@@ -569,8 +575,9 @@ mod tests {
         now: u64,
         timer: Option<At>,
         is_refused: bool,
-        /// The queued commands, with their times of arrival and their maximum commit delays.
-        waiting: Vec<(u64, u64, Proposal)>,
+        /// The queued commands, each with its time of arrival, its maximum commit delay, and whether
+        /// it is withdrawn.
+        waiting: Vec<(u64, u64, Proposal, bool)>,
     }
 
     impl Proposer {
@@ -581,7 +588,7 @@ mod tests {
                 QueuedCommand::new(command, source(delay), Origin::Client, now, before, reply);
             let put = self.queue.put(queued.with_commit_delay(Duration::from_millis(delay)));
             put.expect("delayed renewals leave room in the queue");
-            self.waiting.push((self.now, delay, proposal));
+            self.waiting.push((self.now, delay, proposal, false));
         }
 
         /// Sends all batches that are due. Returns whether there was one.
@@ -621,8 +628,10 @@ mod tests {
             4 => select(vec![1, 9, 100]).prop_map(Event::Pass),
             1 => Just(Event::Pulse),
             1 => Just(Event::Refusal),
+            1 => Just(Event::Withdraw),
         ];
-        let required = ["whole delay", "shared batch", "full batch", "renewal stays behind"];
+        let required =
+            ["whole delay", "shared batch", "full batch", "renewal stays behind", "withdrawal"];
         leasehold_sequences::check(200, vec(event, 1..40), &required, |events, states| {
             let (queue, waiting) = (queue(10, 100), Vec::new());
             let mut proposer = Proposer { queue, now: 0, timer: None, is_refused: false, waiting };
@@ -633,6 +642,12 @@ mod tests {
                     Event::Renew(items, delay) => proposer.submit(renew_many(items), delay),
                     Event::Pass(ms) => steps = ms,
                     Event::Pulse => {}
+                    Event::Withdraw => {
+                        if let Some((.., proposal, is_withdrawn)) = proposer.waiting.last_mut() {
+                            proposal.0.withdraw_delayed();
+                            *is_withdrawn = true;
+                        }
+                    }
                     Event::Refusal => proposer.is_refused = true,
                 }
                 for _ in 0..steps {
@@ -649,13 +664,15 @@ mod tests {
                     );
                     states.reach_if(has_sent && is_full && !is_due, "full batch");
                     states.reach_if(has_sent && proposer.timer.is_some(), "renewal stays behind");
-                    proposer.waiting.retain_mut(|(since, delay, proposal)| {
+                    proposer.waiting.retain_mut(|(since, delay, proposal, is_withdrawn)| {
                         let waited = now - *since;
                         let Some(outcome) = proposal.now_or_never() else {
                             assert!(waited < *delay, "a command has waited for {waited} ms");
                             return true;
                         };
-                        assert_eq!(outcome.expect("an outcome").commit_delay_us, waited * 1_000);
+                        let expected = (!*is_withdrawn).then_some(waited * 1_000);
+                        assert_eq!(outcome.ok().map(|it| it.commit_delay_us), expected);
+                        states.reach_if(*is_withdrawn, "withdrawal");
                         states.reach_if(waited > 0 && waited == *delay, "whole delay");
                         states.reach_if(waited > 0 && waited < *delay, "shared batch");
                         false

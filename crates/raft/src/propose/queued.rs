@@ -63,6 +63,11 @@ impl<I> Waiter<I> {
         self.reply.relay()
     }
 
+    /// Whether this is a delayed renewal that its caller has withdrawn.
+    pub(super) fn is_withdrawn(&self) -> bool {
+        !self.commit_delay.is_zero() && self.reply.withdraws_delayed()
+    }
+
     pub(crate) fn answer(self, mut outcome: Result<Outcome, Fault>) {
         if let Ok(outcome) = &mut outcome {
             outcome.commit_delay_us =

@@ -192,6 +192,37 @@ async fn a_claim_is_marked_although_its_request_was_in_flight_at_the_disconnect(
     }
 }
 
+/// An applied renewal would prevent the first mark, so a grant could still choose the dead waiter.
+#[tokio::test]
+async fn the_delayed_renewal_of_a_waiter_is_not_applied_after_its_disconnect() {
+    let cluster = Cluster::start(1).await;
+    let rounds = AtomicU64::new(0);
+    // A round fails if a pulse takes the renewal along before the disconnect.
+    eventually("a renewal that is withdrawn", async || {
+        let resource = format!("r{}", rounds.fetch_add(1, Ordering::Relaxed));
+        let (mut client, ttl) = (cluster.lease(0), Some(wire(Duration::from_secs(30))));
+        let held = granted(&mut client, pb::AcquireRequest { ttl, ..acquire(&resource) }).await;
+        let (mut session, _) = Session::open(&mut cluster.lease(0)).await;
+        let claim = pb::AcquireRequest { holder: "dead".into(), ttl, ..acquire_waiting(&resource) };
+        let request_ids = vec![claim.request_id.clone()];
+        session.ask(Command::Acquire(Box::new(claim))).await;
+        // Now the holder's deadline is the later one, unless the waiter is renewed too.
+        let renew = pb::RenewRequest { tokens: vec![held.token], ..Default::default() };
+        within(client.renew(renew)).await.expect("renewed");
+        let max_commit_delay = Some(wire(COMMIT_DELAY_MAX));
+        let renew = pb::RenewRequest { tokens: Vec::new(), request_ids, max_commit_delay };
+        session.send(Command::Renew(renew)).await;
+        // The node answers a malformed request without the log. It has read the renewal by then.
+        session.ask(Command::Renew(pb::RenewRequest::default())).await;
+        drop(session);
+        wait_for_disconnected(&client, &resource, &["dead"]).await;
+        let state = get(&mut client, &resource).await;
+        let (waiter, holder) = (state.queue[0].valid_for?, state.lease?.valid_for?);
+        ((waiter.seconds, waiter.nanos) < (holder.seconds, holder.nanos)).then_some(())
+    })
+    .await;
+}
+
 #[tokio::test]
 async fn a_live_client_is_told_when_its_claim_is_marked() {
     let cluster = Cluster::start(1).await;

@@ -101,6 +101,11 @@ impl Attempts {
         Ok(())
     }
 
+    /// See [`Outcomes::withdraw_delayed`].
+    pub(super) fn withdraw_delayed(&self) {
+        self.outcomes.withdraw_delayed();
+    }
+
     fn admit(&self, is_renewal: bool) -> Result<(), Fault> {
         let (count, limit) = match is_renewal {
             true => (self.renewals, self.renewals_max),

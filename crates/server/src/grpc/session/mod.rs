@@ -439,6 +439,8 @@ impl Session {
     /// Marks the waiting claims of a client that has disconnected. Then marks the claims of the
     /// requests that are still in flight, because each of these requests would clear the mark.
     async fn mark_waiters(&mut self) {
+        // A delayed renewal would share its entry with the mark, and so prevent that mark.
+        self.attempts.withdraw_delayed();
         let mark = |waiter| self.pipeline.disconnects.mark(&self.context.call, waiter);
         for (request, (_, revision)) in self.subscriptions.waiting() {
             mark((request, *revision));
