@@ -12,7 +12,7 @@ use leasehold_api::{
 };
 use leasehold_core::{Acquire, Answer, Author, Command, Outcome};
 use leasehold_host::Context;
-use leasehold_types::{BadField, ClaimAnswer, FencingToken, Refusal, Revision};
+use leasehold_types::{BadField, ClaimAnswer, FencingToken, Refusal};
 
 use crate::admission::Policy;
 use crate::pipeline::{LeaseCommand, Pipeline};
@@ -34,9 +34,11 @@ impl LeaseCommand for pb::AcquireRequest {
     }
 
     fn encode(outcome: &Outcome) -> Option<Self::Response> {
-        let (answer, Revision(revision)) = (&outcome.answer, outcome.revision);
-        let Answer::Claim(claim) = answer else { return None };
-        Some(pb::SessionAcquired { claim: Some(claim_from_answer(claim)), revision })
+        let Answer::Claim(claim) = &outcome.answer else { return None };
+        Some(pb::SessionAcquired {
+            claim: Some(claim_from_answer(claim)),
+            revision: outcome.revision.0,
+        })
     }
 }
 
@@ -53,8 +55,7 @@ impl LeaseCommand for pb::RenewRequest {
     }
 
     fn encode(outcome: &Outcome) -> Option<Self::Response> {
-        let (answer, Revision(revision)) = (&outcome.answer, outcome.revision);
-        let Answer::Renewed(items) = answer else { return None };
+        let Answer::Renewed(items) = &outcome.answer else { return None };
         let result = |item: &Result<ClaimAnswer, Refusal>| match item {
             Ok(claim) => Renewed::Claim(claim_from_answer(claim)),
             Err(refusal) => Renewed::Refused(Failure::from(&Problem::from(refusal.clone())).into()),
@@ -62,7 +63,11 @@ impl LeaseCommand for pb::RenewRequest {
         let results = items.iter().map(|item| pb::RenewResult { result: Some(result(item)) });
         let delay = Duration::from_micros(outcome.commit_delay_us);
         let commit_delay = (!delay.is_zero()).then(|| duration_from_std(delay));
-        Some(pb::RenewResponse { results: results.collect(), revision, commit_delay })
+        Some(pb::RenewResponse {
+            results: results.collect(),
+            revision: outcome.revision.0,
+            commit_delay,
+        })
     }
 }
 
@@ -77,9 +82,8 @@ impl LeaseCommand for pb::ReleaseRequest {
     }
 
     fn encode(outcome: &Outcome) -> Option<Self::Response> {
-        let (answer, Revision(revision)) = (&outcome.answer, outcome.revision);
-        let &Answer::Released { was_held } = answer else { return None };
-        Some(pb::ReleaseResponse { was_held, revision })
+        let Answer::Released { was_held } = outcome.answer else { return None };
+        Some(pb::ReleaseResponse { was_held, revision: outcome.revision.0 })
     }
 }
 
@@ -94,10 +98,13 @@ impl LeaseCommand for pb::CancelRequest {
     }
 
     fn encode(outcome: &Outcome) -> Option<Self::Response> {
-        let (answer, Revision(revision)) = (&outcome.answer, outcome.revision);
-        let Answer::Cancelled { ended } = answer else { return None };
+        let Answer::Cancelled { ended } = &outcome.answer else { return None };
         let released_token = ended.flatten().map_or(0, FencingToken::get);
-        Some(pb::CancelResponse { was_live: ended.is_some(), released_token, revision })
+        Some(pb::CancelResponse {
+            was_live: ended.is_some(),
+            released_token,
+            revision: outcome.revision.0,
+        })
     }
 }
 
@@ -114,7 +121,7 @@ impl LeaseCommand for pb::SetNoteRequest {
     }
 
     fn encode(outcome: &Outcome) -> Option<Self::Response> {
-        let (answer, Revision(revision)) = (&outcome.answer, outcome.revision);
-        matches!(answer, Answer::Claim(_)).then_some(pb::SetNoteResponse { revision })
+        matches!(outcome.answer, Answer::Claim(_))
+            .then_some(pb::SetNoteResponse { revision: outcome.revision.0 })
     }
 }
