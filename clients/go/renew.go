@@ -162,8 +162,11 @@ func (c *Client) visit(now clock.Reading) time.Duration {
 		r := open[previous]
 		if r == nil || len(r.leases) == renewalLeasesMax {
 			n, clusterID := c.cluster.pick(previous)
-			r = &renewal{link: n.link(renewalLane), clusterID: clusterID, isRetry: previous != nil, began: time.Now()}
-			r.maxCommitDelay, open[previous], renewals = delay, r, append(renewals, r)
+			r = &renewal{
+				link: n.link(renewalLane), clusterID: clusterID, isRetry: previous != nil, began: time.Now(),
+				maxCommitDelay: delay,
+			}
+			open[previous], renewals = r, append(renewals, r)
 		}
 		r.leases, r.maxCommitDelay = append(r.leases, l), min(r.maxCommitDelay, delay)
 		l.schedule.latest, l.schedule.hasFailed, l.schedule.sendAt = r, false, now.Add(delay+timeout)
