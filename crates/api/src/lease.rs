@@ -34,6 +34,7 @@ pub fn max_commit_delay_from_wire(raw: &pb::RenewRequest) -> Result<Duration, Ba
     let delay = std_from_duration("max_commit_delay", &raw.max_commit_delay.unwrap_or_default())?;
     Ok(delay.min(COMMIT_DELAY_MAX))
 }
+
 /// Maximum length of the prefix in a list or watch request, in bytes.
 pub const PREFIX_BYTES_MAX: usize = 256;
 const LIST_PAGE_DEFAULT: u32 = 100;

@@ -184,6 +184,7 @@ impl<I: Instant> Queue<I> {
             must_wake = lanes.renewals_due.is_none_or(|earlier| due < earlier);
             lanes.send_renewals_by(due);
         }
+        // The proposer cannot look too early, because the lock is held until the command is queued.
         if must_wake {
             queued.waiter.relay().map_or_else(|| self.wake_proposer(), Relay::on_command);
         }
@@ -224,7 +225,7 @@ impl<I: Instant> Queue<I> {
         self.arrived.notify_one();
     }
 
-    /// Waits until a new command has changed when the next batch is due.
+    /// Waits for a new command. A renewal counts only if it makes the renewals due earlier.
     pub(crate) async fn arrived(&self) {
         self.arrived.notified().await;
     }
