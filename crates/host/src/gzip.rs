@@ -19,8 +19,8 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::metadata::MetadataValue;
 
+use crate::accept::buffers::{ENDED, MemoryUser as _};
 use crate::accept::call::Call;
-use crate::accept::slot::{ENDED, MemoryUser as _};
 use crate::envelope::{Messages, envelope};
 
 pub(crate) const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
@@ -80,7 +80,7 @@ impl Inflater {
         let mut began = Instant::now();
         let mut decoder = GzDecoder::new(Vec::new());
         for step in message.chunks(STEP_BYTES) {
-            while self.call.slot.work().is_bursting() {
+            while self.call.slot.scheduler.is_bursting() {
                 self.pause(DECODER_BYTES + decoder.get_ref().capacity()).await?;
                 began = Instant::now();
             }
@@ -88,7 +88,7 @@ impl Inflater {
             decoder.write_all(step).and_then(|()| decoder.flush()).map_err(damaged)?;
             let took = std::mem::replace(&mut began, Instant::now()).elapsed().as_nanos() as usize;
             let bytes = decoder.get_ref().len();
-            self.call.slot.work().add(bytes - before + took / NANOSECONDS_PER_WORK);
+            self.call.slot.scheduler.add_work(bytes - before + took / NANOSECONDS_PER_WORK);
             if bytes > self.max.value {
                 let reached = self.max.reached();
                 return Err(Status::out_of_range(format!(
@@ -154,11 +154,11 @@ mod tests {
     #[tokio::test]
     async fn a_stream_may_mix_plain_and_gzip_messages_and_is_charged_for_the_largest_message() {
         let (call, body) = request([zeros(0), envelope(0, b"plain"), zeros(MAX)].concat());
-        let before = call.slot.charged();
+        let before = call.slot.memory.bytes();
         call.set_answered();
         let expected = [&[][..], b"plain", &vec![0; MAX]].map(|message| envelope(0, message));
         assert!(body.collect().await.unwrap().to_bytes() == expected.concat());
-        assert_eq!(call.slot.charged() - before, expected[2].len());
+        assert_eq!(call.slot.memory.bytes() - before, expected[2].len());
     }
 
     #[tokio::test]

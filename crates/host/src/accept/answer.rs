@@ -10,8 +10,9 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::HeaderMap;
 
+use crate::accept::buffers::{ENDED, MemoryUser as _};
 use crate::accept::call::{OpenCall, UnsentResponse, attach_charge, slow_reader_error};
-use crate::accept::slot::{ENDED, Full, MemoryUser as _};
+use crate::accept::memory::Full;
 
 /// Larger chunks are passed to HTTP/2 in pieces, because HTTP/2 keeps a chunk in memory until all
 /// of it is sent. When the call is ended, the remaining pieces can be dropped.
@@ -184,11 +185,11 @@ mod tests {
             pieces.push(frame.into_data().expect("data"));
         }
         assert_eq!(pieces.concat(), vec![7; 1_000_000]);
-        assert_eq!(slot.bytes(), 1_000_000);
+        assert_eq!(slot.buffers.bytes(), 1_000_000);
         pieces.truncate(1);
-        assert_eq!(slot.bytes(), PIECE_BYTES);
+        assert_eq!(slot.buffers.bytes(), PIECE_BYTES);
         drop((pieces, answer));
-        assert_eq!(slot.bytes(), 0);
+        assert_eq!(slot.buffers.bytes(), 0);
     }
 
     #[test]
@@ -200,11 +201,11 @@ mod tests {
         let pieces: Vec<_> = unread.iter_mut().map(next).collect();
         let mut more = answer(&slot, 2 << 20);
         assert!(next(&mut more).is_some_and(|frame| frame.is_data()));
-        assert!(slot.bytes() <= leasehold_limits::table::CONNECTION_BYTES.value);
+        assert!(slot.buffers.bytes() <= leasehold_limits::table::CONNECTION_BYTES.value);
         let ended = unread.iter_mut().filter_map(next).filter(Frame::is_trailers).count();
         assert_eq!(ended, 1);
         drop((pieces, unread, more));
-        assert_eq!(slot.bytes(), 0);
+        assert_eq!(slot.buffers.bytes(), 0);
     }
 
     #[test]

@@ -16,7 +16,9 @@ use parking_lot::Mutex;
 use tonic::Request;
 use tonic::body::Body;
 
-use crate::accept::slot::{ConnectionSlot, Full, MemoryUser};
+use crate::accept::buffers::MemoryUser;
+use crate::accept::memory::Full;
+use crate::accept::slot::ConnectionSlot;
 use crate::accept::work::ITEM_WORK;
 
 /// The extra memory of an idle streaming call, for its task and its queues.
@@ -99,14 +101,14 @@ impl Call {
     pub(crate) fn charge_response(self: &Arc<Self>, bytes: usize) -> Result<HeldBytes, Full> {
         self.slot.hold(&**self, bytes)?;
         self.answers.fetch_add(bytes, Ordering::Relaxed);
-        self.slot.add_unread(bytes);
+        self.slot.buffers.add_unread(bytes);
         Ok(HeldBytes { call: Some(self.clone()), bytes })
     }
 }
 
 impl Drop for Call {
     fn drop(&mut self) {
-        self.slot.refund(*self.overhead.get_mut());
+        self.slot.memory.refund(*self.overhead.get_mut());
     }
 }
 
@@ -153,7 +155,7 @@ impl OpenCall {
             reader: AtomicWaker::new(),
             answer: Mutex::default(),
         });
-        let number = slot.begin(call.clone());
+        let number = slot.begin_call(call.clone());
         Self { call, number }
     }
 }
@@ -168,7 +170,7 @@ impl Deref for OpenCall {
 
 impl Drop for OpenCall {
     fn drop(&mut self) {
-        self.call.slot.end(self.number);
+        self.call.slot.end_call(self.number);
         // Frees the rest of the response now, because the service may still hold a reference to the
         // call.
         drop(self.call.answer.lock().end());
@@ -186,7 +188,7 @@ impl Drop for HeldBytes {
     fn drop(&mut self) {
         if let Some(call) = &self.call {
             call.answers.fetch_sub(self.bytes, Ordering::Relaxed);
-            call.slot.remove_unread(self.bytes);
+            call.slot.buffers.remove_unread(self.bytes);
             call.slot.release(self.bytes);
         }
     }
@@ -248,12 +250,13 @@ impl CallInfo {
     pub async fn acquire_response_permit(&self, answers: &FairSemaphore) -> Result<Permit, Fault> {
         loop {
             let permit = answers.acquire(self.source).await?;
-            let Some(call) = self.call.as_ref().filter(|call| call.slot.exceeds_unread_limit())
+            let Some(call) =
+                self.call.as_ref().filter(|call| call.slot.buffers.exceeds_unread_limit())
             else {
                 return Ok(permit);
             };
             drop(permit);
-            call.slot.wait_until_read().await;
+            call.slot.buffers.wait_until_read().await;
         }
     }
 
@@ -261,26 +264,24 @@ impl CallInfo {
     /// port closes unprotected connections first.
     pub fn protect_connection(&self) {
         if let Some(call) = &self.call {
-            call.slot.protect();
+            call.slot.eviction.protect();
         }
     }
 
     /// Whether the client's connection is protected.
     pub fn is_protected(&self) -> bool {
-        self.call.as_ref().is_some_and(|call| call.slot.is_protected())
+        self.call.as_ref().is_some_and(|call| call.slot.eviction.is_protected())
     }
 
     /// Whether the port has ended this call or closed its connection, because of a limit.
     pub fn is_evicted(&self) -> bool {
-        self.call
-            .as_ref()
-            .is_some_and(|it| it.is_ended() || it.slot.is_closed.load(Ordering::Acquire))
+        self.call.as_ref().is_some_and(|it| it.is_ended() || it.slot.eviction.is_closed())
     }
 
     /// Whether the connection has ended without an eviction. Every charge fails from then on, often
     /// before the service sees the end of the call's streams.
     pub fn is_disconnected(&self) -> bool {
-        self.call.as_ref().is_some_and(|call| call.slot.is_vacated()) && !self.is_evicted()
+        self.call.as_ref().is_some_and(|call| call.slot.memory.is_closed()) && !self.is_evicted()
     }
 
     /// Charges memory that the service keeps until the call ends, such as [`STREAM_BYTES`].
@@ -297,13 +298,13 @@ impl CallInfo {
     /// single item is free, because its message was already charged.
     pub fn add_work(&self, items: usize) {
         if let Some(call) = self.call.as_ref().filter(|_| items > 1) {
-            call.slot.work().add(items * ITEM_WORK);
+            call.slot.scheduler.add_work(items * ITEM_WORK);
         }
     }
 
     /// Whether the client's address has used up its work budget and must yield to other tasks.
     pub fn is_bursting(&self) -> bool {
-        self.call.as_ref().is_some_and(|call| call.slot.work().is_bursting())
+        self.call.as_ref().is_some_and(|call| call.slot.scheduler.is_bursting())
     }
 
     /// Waits until the client's address is back within its work budget, unless the connection's
@@ -312,9 +313,8 @@ impl CallInfo {
     /// # Errors
     /// [`Fault::OutcomeUnknown`] if `bytes` exceeds a memory limit, or the connection was closed.
     pub async fn wait_for_work_budget(&self, items: usize, bytes: usize) -> Result<(), Fault> {
-        let waits =
-            |slot: &ConnectionSlot| slot.work().is_bursting() && !slot.free_items.take(items);
-        let Some(call) = self.call.as_ref().filter(|call| waits(&call.slot)) else { return Ok(()) };
+        let call = self.call.as_ref().filter(|call| call.slot.scheduler.must_wait(items));
+        let Some(call) = call else { return Ok(()) };
         call.slot.wait_for_work_budget(bytes).await.map_err(|Full(limit)| {
             let why = format!("the response was dropped: {}", limit.reached());
             Fault::OutcomeUnknown { why }

@@ -12,8 +12,9 @@ use leasehold_net::ByteStream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 
+use crate::accept::buffers::STALL_TIMEOUT;
 use crate::accept::frames::{FrameCounts, Http2Frames};
-use crate::accept::slot::{ConnectionSlot, STALL_TIMEOUT};
+use crate::accept::slot::ConnectionSlot;
 use crate::accept::work::{FREE_WORK, ROUND_WORK, frame_work};
 
 /// The first bytes of an HTTP/2 connection (RFC 9113, section 3.4). After them, pings show whether
@@ -104,14 +105,15 @@ impl Input {
         let counts = self.frames.as_mut().map_or(one_read, |frames| frames.count(data));
         self.data_bytes += counts.data_bytes;
         if let Some(max) = &mut self.buffered_max {
-            let buffered = self.data_bytes.saturating_sub(slot.consumed.load(Ordering::Relaxed));
+            let buffered =
+                self.data_bytes.saturating_sub(slot.progress.consumed.load(Ordering::Relaxed));
             slot.add_overhead(buffered.saturating_sub(*max));
             *max = buffered.max(*max);
         }
-        let work = frame_work(&counts, slot.charged());
+        let work = frame_work(&counts, slot.memory.bytes());
         self.without_pause += work;
         let work = work + data.len() / factor;
-        slot.work().add(work);
+        slot.scheduler.add_work(work);
         self.work += work;
         if self.work >= ROUND_WORK {
             self.without_pause = 0;
@@ -120,7 +122,7 @@ impl Input {
             let unpaid = self.work.saturating_sub(free);
             self.work = unpaid % ROUND_WORK;
             slot.end_turn(unpaid / ROUND_WORK * PROTECTED_CPU_WEIGHT / factor);
-        } else if self.without_pause >= FREE_WORK && slot.work().is_bursting() {
+        } else if self.without_pause >= FREE_WORK && slot.scheduler.is_bursting() {
             self.without_pause = 0;
             slot.end_turn(1);
         }
@@ -175,7 +177,7 @@ impl Connection {
     }
 
     fn check_slot(&self, context: &Context<'_>) -> io::Result<()> {
-        match self.slot.poll_closed(context) {
+        match self.slot.eviction.poll_closed(context) {
             true => Err(io::ErrorKind::ConnectionAborted.into()),
             false => Ok(()),
         }
@@ -187,8 +189,8 @@ impl Connection {
         while let Some(probation) = &mut self.probation
             && probation.timer.as_mut().poll(context).is_ready()
         {
-            let is_late = !self.input.preface.is_empty() || !self.slot.has_calls();
-            if self.slot.is_protected() {
+            let is_late = !self.input.preface.is_empty() || !self.slot.eviction.has_calls();
+            if self.slot.eviction.is_protected() {
                 self.probation = None;
             } else if is_late {
                 return Err(io::ErrorKind::TimedOut.into());
@@ -203,7 +205,8 @@ impl Connection {
 
     fn on_read(&mut self, bytes: usize) {
         self.probation.take_if(|it| self.input.preface.is_empty() && !it.needs_accepted_call);
-        self.head.has_begun |= bytes > 0 && self.input.frames.is_none() && !self.slot.has_calls();
+        self.head.has_begun |=
+            bytes > 0 && self.input.frames.is_none() && !self.slot.eviction.has_calls();
     }
 
     /// Fails if the client has read nothing for too long.
@@ -235,13 +238,14 @@ impl AsyncRead for Connection {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         self.check_slot(context)?;
-        if self.slot.has_read() {
+        if self.slot.scheduler.is_paused() {
             // `ConnectionSlot::end_turn` wakes this task.
             return Poll::Pending;
         }
         let Self { socket, input, slot, .. } = &mut *self;
-        let factor = if slot.is_protected() { PROTECTED_CPU_WEIGHT } else { 1 };
-        let ahead = if slot.work().is_bursting() { BURST_READ_BYTES } else { factor * READ_BYTES };
+        let factor = if slot.eviction.is_protected() { PROTECTED_CPU_WEIGHT } else { 1 };
+        let ahead =
+            if slot.scheduler.is_bursting() { BURST_READ_BYTES } else { factor * READ_BYTES };
         let room = input.frames.as_ref().map_or(HTTP1_READ_BYTES, |frames| frames.missing + ahead);
         let room = buffer.remaining().min(room);
         let mut part = ReadBuf::new(buffer.initialize_unfilled_to(room));
@@ -256,7 +260,7 @@ impl AsyncRead for Connection {
             Poll::Pending => {
                 input.without_pause = 0;
                 self.check_probation(context)?;
-                if !self.slot.has_calls() {
+                if !self.slot.eviction.has_calls() {
                     self.head.check(context)?;
                 }
             }
@@ -306,7 +310,7 @@ impl AsyncWrite for Connection {
     /// would reset the connection, and a client that still sends would never see its response.
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.socket.poll_with(context, |it, cx| it.poll_shutdown(cx)))?;
-        while self.slot.has_unread_body.load(Ordering::Relaxed) {
+        while self.slot.progress.has_unread_body.load(Ordering::Relaxed) {
             self.head.has_begun = true;
             self.head.check(context)?;
             let mut discarded = [0; HTTP1_READ_BYTES];
@@ -396,9 +400,9 @@ mod tests {
             let (mut client, mut connection) = connection(false);
             skip_preface(&mut connection);
             send_and_read_frames(&mut client, &mut connection, kind, count - 1).await;
-            assert!(!connection.slot.has_read());
+            assert!(!connection.slot.scheduler.is_paused());
             send_and_read_frames(&mut client, &mut connection, kind, 1).await;
-            assert!(connection.slot.has_read());
+            assert!(connection.slot.scheduler.is_paused());
             let other = tokio::spawn(async {});
             send_and_read_frames(&mut client, &mut connection, kind, 1).await;
             assert!(other.is_finished());
@@ -431,7 +435,7 @@ mod tests {
             skip_preface(&mut connection);
             connection.slot.add_overhead(streams * 4_000);
             send_and_read_frames(&mut client, &mut connection, 4, 1).await;
-            assert_eq!(connection.slot.has_read(), ends_turn);
+            assert_eq!(connection.slot.scheduler.is_paused(), ends_turn);
         }
     }
 
@@ -441,15 +445,15 @@ mod tests {
         skip_preface(&mut connection);
         for count in [10, 100, 50] {
             send_and_read_frames(&mut client, &mut connection, 0, count).await;
-            connection.slot.consumed.fetch_add(count * 257, Ordering::Relaxed);
+            connection.slot.progress.consumed.fetch_add(count * 257, Ordering::Relaxed);
         }
-        assert_eq!(connection.slot.charged(), 100 * 257);
+        assert_eq!(connection.slot.memory.bytes(), 100 * 257);
     }
 
     #[tokio::test]
     async fn reading_from_an_evicted_connection_fails() {
         let (_client, mut connection) = connection(false);
-        connection.slot.close();
+        connection.slot.eviction.close();
         let end = read(&mut connection).await.expect_err("closed");
         assert_eq!(end.kind(), io::ErrorKind::ConnectionAborted);
     }

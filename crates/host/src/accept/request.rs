@@ -15,9 +15,10 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use tonic::Status;
 use tonic::codegen::StdError;
 
+use crate::accept::buffers::{ENDED, MemoryUser as _, STALL_TIMEOUT};
 use crate::accept::call::Call;
 use crate::accept::frames::{Messages, data_frame_bytes};
-use crate::accept::slot::{ENDED, Full, MemoryUser as _, STALL_TIMEOUT};
+use crate::accept::memory::Full;
 use crate::accept::work::{DECODED_BYTES_PER_WORK, FREE_DECODE_BYTES};
 
 /// The lowest rate at which a message may arrive. Without this limit, a client could keep a call
@@ -84,13 +85,13 @@ impl<B> RequestBody<B> {
     fn charge_decoding(&mut self) {
         let bytes = std::mem::take(&mut self.undecoded);
         if bytes > FREE_DECODE_BYTES {
-            self.call.slot.work().add(bytes / DECODED_BYTES_PER_WORK);
+            self.call.slot.scheduler.add_work(bytes / DECODED_BYTES_PER_WORK);
         }
     }
 
     /// `announced` is the number of further bytes that the header `Content-Length` promises.
     fn on_data(&mut self, data: &[u8], announced: usize) -> Result<(), Status> {
-        self.call.slot.consumed.fetch_add(data_frame_bytes(data.len()), Ordering::Relaxed);
+        self.call.slot.progress.consumed.fetch_add(data_frame_bytes(data.len()), Ordering::Relaxed);
         self.received += data.len();
         self.idle_timeout.extend_for_bytes(data.len());
         self.undecoded += data.len();
@@ -129,7 +130,7 @@ where
 
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Next> {
         let this = &mut *self;
-        if this.undecoded > FREE_DECODE_BYTES && this.call.slot.work().is_bursting() {
+        if this.undecoded > FREE_DECODE_BYTES && this.call.slot.scheduler.is_bursting() {
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
@@ -180,15 +181,15 @@ where
                     return Poll::Pending;
                 }
                 ready!(self.idle_timeout.poll_expired(context));
-                if !self.call.slot.is_protected() {
-                    self.call.slot.close();
+                if !self.call.slot.eviction.is_protected() {
+                    self.call.slot.eviction.close();
                 }
                 return Poll::Ready(Some(Err(too_slow_status())));
             }
         };
         self.idle_timeout.pause();
         if self.is_one_message && next.is_none() {
-            self.call.slot.has_unread_body.store(false, Ordering::Relaxed);
+            self.call.slot.progress.has_unread_body.store(false, Ordering::Relaxed);
         }
         if let Some(Ok(frame)) = &next
             && let Some(data) = frame.data_ref()
@@ -393,18 +394,18 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_largest_message_counts_towards_the_memory_limit_until_the_stream_closes() {
         let (sender, call, mut body) = request();
-        let (slot, before) = (call.slot.clone(), call.slot.charged());
+        let (slot, before) = (call.slot.clone(), call.slot.memory.bytes());
         call.set_answered();
         sender.send(BEGINNING.into()).expect("it reads");
         sender.send(vec![9; 997].into()).expect("it reads");
         for _ in 0..2 {
             assert!(next(&mut body).await.is_some_and(|frame| frame.is_ok()));
-            assert_eq!(slot.charged() - before, 1_000);
+            assert_eq!(slot.memory.bytes() - before, 1_000);
         }
         assert!(tokio::time::timeout(STALL_TIMEOUT, next(&mut body)).await.is_err());
-        assert_eq!(slot.charged() - before, 1_000);
+        assert_eq!(slot.memory.bytes() - before, 1_000);
         drop((body, call));
-        assert_eq!(slot.charged(), before);
+        assert_eq!(slot.memory.bytes(), before);
     }
 
     #[tokio::test(start_paused = true)]

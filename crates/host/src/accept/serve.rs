@@ -339,7 +339,7 @@ impl CallHandler {
         let is_http1 = request.version() != Version::HTTP_2;
         if is_http1 {
             let has_body = !http_body::Body::is_end_stream(request.body());
-            call.slot.has_unread_body.store(has_body, Ordering::Relaxed);
+            call.slot.progress.has_unread_body.store(has_body, Ordering::Relaxed);
         }
         let (head, body) = self.admit(&call, request, is_grpc).into_parts();
         let started = match gateway {
@@ -348,12 +348,12 @@ impl CallHandler {
                 let (gateway, slot) = (gateway.clone(), call.slot.clone());
                 Ok(Box::pin(async move {
                     if is_http1 {
-                        slot.begin_http1_call().await;
+                        slot.scheduler.begin_http1_call().await;
                     }
                     let mut answer = gateway(Request::from_parts(head, body)).await?;
                     // The next request cannot be parsed after an unread body, so close the
                     // connection.
-                    if is_http1 && slot.has_unread_body.load(Ordering::Relaxed) {
+                    if is_http1 && slot.progress.has_unread_body.load(Ordering::Relaxed) {
                         let close = HeaderValue::from_static("close");
                         answer.headers_mut().insert(header::CONNECTION, close);
                     }
@@ -374,8 +374,8 @@ impl CallHandler {
             call.set_answered();
             if members_only {
                 match answer.headers().contains_key("grpc-status") {
-                    true => call.slot.refuse(),
-                    false => call.slot.protect_forever(),
+                    true => call.slot.eviction.refuse_call(),
+                    false => call.slot.eviction.protect_forever(),
                 }
             }
             Ok(answer.map(|body| ResponseBody::new(call, body, is_grpc)))

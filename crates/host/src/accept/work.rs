@@ -6,7 +6,7 @@
 
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::task::Poll;
 
 use leasehold_limits::table::BURST_ITEMS;
@@ -17,7 +17,7 @@ use crate::accept::frames::FrameCounts;
 
 const CALL_WORK: usize = 1 << 10;
 /// An HTTP/1.1 call costs more, because it needs its own system calls and is not charged per frame.
-pub(crate) const HTTP1_CALL_WORK: usize = 4 * CALL_WORK;
+const HTTP1_CALL_WORK: usize = 4 * CALL_WORK;
 const FRAME_WORK: usize = 64;
 const HEADER_BYTE_WORK: usize = 4;
 /// The work for one command of a session or one claim of a renewal.
@@ -49,16 +49,80 @@ pub(crate) fn frame_work(counts: &FrameCounts, memory: usize) -> usize {
         + counts.for_all_streams * (memory / BYTES_PER_VISIT_WORK)
 }
 
+/// Decides when one connection may read and start calls, from its caller's recent work.
+#[derive(Debug)]
+pub(crate) struct Scheduler {
+    caller: Arc<CallerWork>,
+    free_items: FreeItems,
+    /// True after the connection's turn to read, until all tasks that were ready at that moment
+    /// have run.
+    is_paused: AtomicBool,
+}
+
+impl Scheduler {
+    pub(super) fn new(caller: Arc<CallerWork>) -> Self {
+        Self { caller, free_items: FreeItems::new(), is_paused: AtomicBool::new(false) }
+    }
+
+    pub(crate) fn add_work(&self, work: usize) {
+        self.caller.add(work);
+    }
+
+    /// See [`BURST_WORK`].
+    pub(crate) fn is_bursting(&self) -> bool {
+        self.caller.recent.load(Ordering::Relaxed) > BURST_WORK
+    }
+
+    /// Whether `items` must wait for the end of the caller's burst. During a burst, they are taken
+    /// from the connection's free allowance if it covers them.
+    pub(crate) fn must_wait(&self, items: usize) -> bool {
+        self.is_bursting() && !self.free_items.take(items)
+    }
+
+    /// Throttles an HTTP/1.1 call and charges its CPU cost. As in HTTP/2, four calls per second are
+    /// exempt from throttling.
+    pub(crate) async fn begin_http1_call(&self) {
+        if self.must_wait(BURST_ITEMS.value / 4) {
+            while self.is_bursting() {
+                requeue().await;
+            }
+        }
+        self.add_work(HTTP1_CALL_WORK);
+    }
+
+    /// Stops the connection's reads until [`Self::resume_after`] has completed.
+    pub(super) fn pause(&self) {
+        self.is_paused.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_paused(&self) -> bool {
+        self.is_paused.load(Ordering::Acquire)
+    }
+
+    /// Lets other tasks run `rounds` times, and then ends the pause. Only one connection of a caller
+    /// counts down its rounds at a time, because a flood would otherwise fill the run queue for
+    /// seconds.
+    pub(super) async fn resume_after(&self, rounds: usize, is_protected: bool) {
+        if rounds > 0 {
+            let _alone = self.caller.waiting[usize::from(is_protected)].lock().await;
+            for _ in 0..rounds {
+                yield_now().await;
+            }
+        }
+        self.is_paused.store(false, Ordering::Release);
+    }
+}
+
 /// The recent work of all connections of one caller.
 #[derive(Debug, Default)]
-pub(crate) struct CallerWork {
+pub(super) struct CallerWork {
     recent: AtomicUsize,
     /// Serializes the connections that are throttled. Protected connections use the second lock.
     waiting: [tokio::sync::Mutex<()>; 2],
 }
 
 impl CallerWork {
-    pub(crate) fn add(self: &Arc<Self>, work: usize) {
+    fn add(self: &Arc<Self>, work: usize) {
         // A spawned task resets the counter after the ready tasks have run. It is spawned only when
         // the counter reaches a quarter of the limit, because one task per read would be expensive.
         let before = self.recent.fetch_add(work, Ordering::Relaxed);
@@ -72,40 +136,24 @@ impl CallerWork {
             });
         }
     }
-
-    /// See [`BURST_WORK`].
-    pub(crate) fn is_bursting(&self) -> bool {
-        self.recent.load(Ordering::Relaxed) > BURST_WORK
-    }
-
-    /// Lets other tasks run `rounds` times. Only one connection of a caller counts down its rounds
-    /// at a time, because a flood would otherwise fill the run queue for seconds.
-    pub(crate) async fn wait_rounds(&self, rounds: usize, is_protected: bool) {
-        if rounds > 0 {
-            let _alone = self.waiting[usize::from(is_protected)].lock().await;
-            for _ in 0..rounds {
-                yield_now().await;
-            }
-        }
-    }
 }
 
 /// A leaky bucket with a rate of [`BURST_ITEMS`] per second and a capacity of three seconds. So a
 /// holder with few leases never waits behind the other connections of its address.
 #[derive(Debug)]
-pub(crate) struct FreeItems {
+struct FreeItems {
     since: Instant,
     /// When the bucket will have drained, in ms after `since`.
     paid_at: AtomicU64,
 }
 
 impl FreeItems {
-    pub(crate) fn new() -> Self {
+    fn new() -> Self {
         Self { since: Instant::now(), paid_at: AtomicU64::new(0) }
     }
 
     /// Takes `items` from the allowance. Takes nothing and returns false if too few are left.
-    pub(crate) fn take(&self, items: usize) -> bool {
+    fn take(&self, items: usize) -> bool {
         let now = self.since.elapsed().as_millis() as u64;
         let cost = (items * 1_000 / BURST_ITEMS.value) as u64;
         let pay = |at: u64| Some(at.max(now) + cost).filter(|at| *at <= now + 3_000);
