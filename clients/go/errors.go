@@ -14,7 +14,7 @@ var (
 	ErrHeld = errors.New("leasehold: the resource is held")
 	// ErrNotice means a stop notice. It is the [context.Cause] if a lease's context was cancelled while the lease was
 	// still valid: see [Options.Notice], [Options.MaxHold] and [Client.RunShards]. "leasehold revoke" also causes it.
-	// The reason is NOTICE.
+	// The reason is STOP_NOTICE.
 	ErrNotice = errors.New("leasehold: the lease ends soon")
 	// ErrLost means that a lease is over: it has expired, the cluster or this process has ended it, or a store has
 	// refused its token. The reason is LEASE_LOST, or a reason listed for [ErrStaleToken].
@@ -34,7 +34,7 @@ var (
 // An Error describes a failure. Every error of this package wraps an *Error, or the error of the caller's context.
 type Error struct {
 	// Reason is the stable name of the error, such as HELD, BAD_FIELD, NOT_ALLOWED or OTHER_CLUSTER. The files
-	// lease.proto and store.proto list the reasons of the servers. The client adds NOTICE, LEASE_LOST, CLOSED,
+	// lease.proto and store.proto list the reasons of the servers. The client adds STOP_NOTICE, LEASE_LOST, CLOSED,
 	// UNREACHABLE and BAD_CERTIFICATE. A newer server can send further reasons.
 	Reason string
 	// Message is a human-readable description.
@@ -47,7 +47,7 @@ type Error struct {
 	isTransient bool   // whether a server's error matches ErrUnavailable, even if this client does not know its reason
 	isUnsettled bool   // whether a server's error leaves open that the attempt had an effect
 	isTimeout   bool   // whether the attempt has reached its deadline
-	why         string // for NOTICE and LEASE_LOST: the message without the name of the lease
+	why         string // for STOP_NOTICE and LEASE_LOST: the message without the name of the lease
 	wrapped     error
 }
 
@@ -64,7 +64,7 @@ func (e *Error) Is(kind error) bool {
 		return kind == ErrHeld
 	case "LEASE_LOST":
 		return kind == ErrLost
-	case "NOTICE":
+	case "STOP_NOTICE":
 		return kind == ErrNotice
 	case "STALE_TOKEN", "BELOW_FLOOR":
 		return kind == ErrStaleToken || kind == ErrLost
@@ -72,8 +72,8 @@ func (e *Error) Is(kind error) bool {
 		return kind == ErrVersionMismatch
 	case "CLOSED":
 		return kind == ErrClosed
-	case "NO_LEADER", "UNREACHABLE", "QUEUE_FULL", "TOO_MANY_REQUESTS", "SHUTTING_DOWN", "NODE_REMOVED", "OLD_MEMBER",
-		"OUTCOME_UNKNOWN", "STORAGE", "DATABASE":
+	case "NO_LEADER", "UNREACHABLE", "QUEUE_FULL", "TOO_MANY_REQUESTS", "SHUTTING_DOWN", "NODE_REMOVED", "OUTDATED_MEMBER",
+		"OUTCOME_UNKNOWN", "STORAGE_FAILED", "DATABASE_UNAVAILABLE":
 		return kind == ErrUnavailable
 	}
 	return e.isTransient && kind == ErrUnavailable

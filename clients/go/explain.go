@@ -121,7 +121,7 @@ func describePause(length time.Duration) string {
 }
 
 func (l *Lease) noticeBecause(why string) *Error {
-	return &Error{Reason: "NOTICE", Message: fmt.Sprintf("the work on %s must stop: %s", l, why), why: why}
+	return &Error{Reason: "STOP_NOTICE", Message: fmt.Sprintf("the work on %s must stop: %s", l, why), why: why}
 }
 
 func (l *Lease) lostBecause(why string) *Error {

@@ -91,7 +91,7 @@ func TestAShardStopsAndRunsAgainAfterItOrItsWorkerIsRevoked(t *testing.T) {
 	<-started
 	for _, resource := range []string{group, group + "/workers/a"} {
 		revoke(t, client, resource)
-		fails(t, <-stopped, "NOTICE", "revoked")
+		fails(t, <-stopped, "STOP_NOTICE", "revoked")
 		if !<-started {
 			t.Fatalf("after the revocation of %s, the shard has not started again", resource)
 		}

@@ -272,7 +272,7 @@ mod tests {
             Refusal::TooManyClaims { reached: reached.clone() }.into(),
             Refusal::TooManyWaiters { resource, reached: reached.clone() }.into(),
             Refusal::GracePeriod { remaining_ms: 60 }.into(),
-            Refusal::Exhausted.into(),
+            Refusal::CounterExhausted.into(),
             StoreRefusal::StaleToken { token: 1, mark_token: 2, mark_sequence: 3 }.into(),
             StoreRefusal::StaleSequence { sequence: 1, mark_token: 2, mark_sequence: 3 }.into(),
             StoreRefusal::BelowFloor { token: 1, floor: 2 }.into(),
@@ -325,7 +325,7 @@ mod tests {
             Fault::ShuttingDown.into(),
             Fault::NodeRemoved { others: "a:1".into() }.into(),
             Fault::OutcomeUnknown { why: why.clone() }.into(),
-            Fault::Storage { why }.into(),
+            Fault::StorageFailed { why }.into(),
         ];
         all.extend(reasons.map(|why| Problem::from(Refusal::Ended { why })));
         all

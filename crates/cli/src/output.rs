@@ -84,7 +84,9 @@ pub(crate) fn print_line(text: &str) -> Result<(), Failure> {
 pub(crate) fn print_bytes(bytes: &[u8]) -> Result<(), Failure> {
     let mut stdout = io::stdout().lock();
     let written = stdout.write_all(bytes).and_then(|()| stdout.flush());
-    written.map_err(|error| Failure::new(crate::exit::OTHER, "OUTPUT", format!("stdout: {error}")))
+    written.map_err(|error| {
+        Failure::new(crate::exit::OTHER, "OUTPUT_FAILED", format!("stdout: {error}"))
+    })
 }
 
 /// Prints a line on stderr. Drops the line if the disk is full, or the pipe is closed or blocked.

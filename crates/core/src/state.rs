@@ -119,10 +119,10 @@ impl LeaseState {
     /// renewal's outcome may be smaller than that of a command before it.
     ///
     /// If the batch could overflow a counter, nothing is applied and every command is refused with
-    /// [`Refusal::Exhausted`].
+    /// [`Refusal::CounterExhausted`].
     pub fn apply(&mut self, at: LeaseTime, batch: &[Command]) -> ApplyResult {
         if self.is_exhausted_by(at, batch.len()) {
-            let refused = || self.outcome(Err(Refusal::Exhausted));
+            let refused = || self.outcome(Err(Refusal::CounterExhausted));
             let outcomes = batch.iter().map(|_| refused()).collect();
             return ApplyResult { outcomes, ..ApplyResult::default() };
         }

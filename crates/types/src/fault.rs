@@ -52,18 +52,18 @@ table! {
         ///
         /// Check the primary and its synchronous standby.
         #[error("the database of the store cannot be used now: {why}")]
-        Database {
+        DatabaseUnavailable {
             /// The cause.
             why: String,
-        } => "DATABASE", Unavailable, UNAVAILABLE, NOT_APPLIED, SOON;
+        } => "DATABASE_UNAVAILABLE", Unavailable, UNAVAILABLE, NOT_APPLIED, SOON;
         /// A member runs a version that does not support this request. Only future versions send
         /// this.
         ///
         /// Finish the upgrade of all members.
         #[error("a member of the cluster is too old for this request; upgrade and start all \
                  members")]
-        OldMember
-            => "OLD_MEMBER", Unavailable, UNAVAILABLE, NOT_APPLIED, SOON;
+        OutdatedMember
+            => "OUTDATED_MEMBER", Unavailable, UNAVAILABLE, NOT_APPLIED, SOON;
         /// The node belongs to a different cluster than the client expects.
         ///
         /// Correct the endpoints or `LEASEHOLD_CLUSTER_ID`.
@@ -104,10 +104,10 @@ table! {
         ///
         /// Retry the identical request on another server. Repair the disk.
         #[error("storage failed: {why}")]
-        Storage {
+        StorageFailed {
             /// The error of the disk.
             why: String,
-        } => "STORAGE", Internal, UNAVAILABLE, MAYBE_APPLIED, NEVER;
+        } => "STORAGE_FAILED", Internal, UNAVAILABLE, MAYBE_APPLIED, NEVER;
     }
     /// A fault that a newer server has added. Clients retry it.
     else Unknown
@@ -151,13 +151,13 @@ mod tests {
                     per_caller: true,
                 },
             },
-            Fault::Database { why: why.clone() },
-            Fault::OldMember,
+            Fault::DatabaseUnavailable { why: why.clone() },
+            Fault::OutdatedMember,
             Fault::ShuttingDown,
             Fault::NodeRemoved { others: "a:1".into() },
         ];
         assert!(never.iter().all(Fault::surely_not_applied));
-        let perhaps = [Fault::OutcomeUnknown { why: why.clone() }, Fault::Storage { why }];
+        let perhaps = [Fault::OutcomeUnknown { why: why.clone() }, Fault::StorageFailed { why }];
         assert!(!perhaps.iter().any(Fault::surely_not_applied));
     }
 }

@@ -220,8 +220,8 @@ table! {
         /// Report a bug, because normal use cannot reach this limit.
         #[error("a 64-bit counter of the cluster is exhausted; the cluster accepts no more \
                  commands")]
-        Exhausted
-            => "EXHAUSTED", ResourceExhausted, OTHER, NOT_APPLIED, NEVER;
+        CounterExhausted
+            => "COUNTER_EXHAUSTED", ResourceExhausted, OTHER, NOT_APPLIED, NEVER;
     }
     /// A refusal that a newer node or store has added. Clients do not retry it. Unless its
     /// metadata has `applied` = `no`, the request may have taken effect.

@@ -24,7 +24,7 @@ REASON_SOURCES = {
     "crates/types/src/*.rs": r"=> |REASON: &str = ",
     "crates/*/src/error.rs": r"\(",
     "crates/admin/src/inspector/findings/*.rs": r"[(,]\s*",
-    "crates/cli/src/**/*.rs": r"::new\(\s*[\w:]+,\s*|NESTED: &str = ",
+    "crates/cli/src/**/*.rs": r"::new\(\s*[\w:]+,\s*|NESTED_LOCK: &str = ",
     "clients/go/*.go": r"newError\(",
     "clients/python/src/error.rs": r", ",
 }

@@ -274,7 +274,7 @@ def test_a_store_writes_nothing_to_a_frozen_database_and_resumes_afterwards(dire
                 "a refusal",
             )
             before = log_of(store, "frozen")
-            assert [write(), reason(lambda: log_of(store, "frozen", token=2)), log_of(store, "frozen")] == ["DATABASE", "DATABASE", before]
+            assert [write(), reason(lambda: log_of(store, "frozen", token=2)), log_of(store, "frozen")] == ["DATABASE_UNAVAILABLE", "DATABASE_UNAVAILABLE", before]
             primary.sql(*thaw)
             run(LEASEHOLD, "--store", replica.address(), f"--timeout={TIMEOUT}s", "data", "append", "frozen", "log", "b", "--token=1")
 
@@ -621,12 +621,12 @@ def test_an_application_transaction_blocks_only_its_own_resource(primary, store)
     with ThreadPoolExecutor(30) as threads, primary.connect() as app:
         app.execute("select leasehold.fence('new', 1)")
         crowd = [threads.submit(refusal, "new", 1) for _ in range(30)]
-        assert write_while_pending(crowd, lambda count: append(store, "free/early", 1, count, "x")) == ["DATABASE"] * 30
+        assert write_while_pending(crowd, lambda count: append(store, "free/early", 1, count, "x")) == ["DATABASE_UNAVAILABLE"] * 30
     append(store, "shared", 49, 1, "")
     with ThreadPoolExecutor() as threads, primary.connect() as app:
         app.execute("select leasehold.fence('shared', 50, 1)")
         waiting = [threads.submit(refusal, "shared", 50)]
-        assert write_while_pending(waiting, lambda count: append(store, "free", 1, count, "x")) == ["DATABASE"]
+        assert write_while_pending(waiting, lambda count: append(store, "free", 1, count, "x")) == ["DATABASE_UNAVAILABLE"]
     assert append(store, "shared", 50, 1, "x").revision == 2
     with primary.connect() as app:
         app.execute("select leasehold.fence('shared', 51)")
@@ -703,7 +703,7 @@ def test_adopting_a_cluster_waits_for_older_transactions_and_blocks_no_write(pri
         adopting = [threads.submit(reason, adopt)]
         wait_for(lambda: primary.sql("select last_value from leasehold.floor") == [(1000,)], "the new floor")
         write = lambda count: append([first, second][count % 2], "free/adopt", 1000, count, "x")
-        assert write_while_pending(adopting, write) == ["DATABASE"]
+        assert write_while_pending(adopting, write) == ["DATABASE_UNAVAILABLE"]
     adopt()
     assert reason(lambda: append(second, "late", 999, 1, "x")) == "BELOW_FLOOR"
 

@@ -1268,7 +1268,7 @@ pub mod lease_service_client {
         /// waits for a claim that is marked, that call fails with OUTCOME_UNKNOWN.
         ///
         /// Errors: HELD, IN_LOCK_DELAY, KIND_MISMATCH, WAIT_OVER, ENDED, REQUEST_REUSED, TTL_TOO_LONG, GRACE_PERIOD,
-        /// LOCK_DELAY_TOO_LONG, TOO_MANY_CLAIMS, TOO_MANY_WAITERS, TOO_MANY_NOTES, EXHAUSTED.
+        /// LOCK_DELAY_TOO_LONG, TOO_MANY_CLAIMS, TOO_MANY_WAITERS, TOO_MANY_NOTES, COUNTER_EXHAUSTED.
         pub async fn acquire(
             &mut self,
             request: impl tonic::IntoRequest<super::AcquireRequest>,
@@ -1541,7 +1541,7 @@ pub mod lease_service_server {
         /// waits for a claim that is marked, that call fails with OUTCOME_UNKNOWN.
         ///
         /// Errors: HELD, IN_LOCK_DELAY, KIND_MISMATCH, WAIT_OVER, ENDED, REQUEST_REUSED, TTL_TOO_LONG, GRACE_PERIOD,
-        /// LOCK_DELAY_TOO_LONG, TOO_MANY_CLAIMS, TOO_MANY_WAITERS, TOO_MANY_NOTES, EXHAUSTED.
+        /// LOCK_DELAY_TOO_LONG, TOO_MANY_CLAIMS, TOO_MANY_WAITERS, TOO_MANY_NOTES, COUNTER_EXHAUSTED.
         async fn acquire(
             &self,
             request: tonic::Request<super::AcquireRequest>,

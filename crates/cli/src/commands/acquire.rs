@@ -137,5 +137,9 @@ async fn print(common: &Common, line: LeaseLine, signals: &mut Signals) -> Resul
             format!("the write was blocked for {}", format_duration(common.timeout))
         }
     };
-    Err(Failure::new(OTHER, "OUTPUT", format!("stdout: the token was not printed, because {why}")))
+    Err(Failure::new(
+        OTHER,
+        "OUTPUT_FAILED",
+        format!("stdout: the token was not printed, because {why}"),
+    ))
 }

@@ -51,7 +51,7 @@ pub(crate) struct ClaimArgs {
 }
 
 /// The error reason for a claim that would wait for an enclosing `lock`.
-pub(super) const NESTED: &str = "NESTED";
+pub(super) const NESTED_LOCK: &str = "NESTED_LOCK";
 
 /// The claim options that only some subcommands expose.
 #[derive(Clone, Copy, Debug, Default)]
@@ -136,7 +136,7 @@ impl ClaimArgs {
                     "{name} is held by an enclosing `leasehold lock`, and leases are not \
                      reentrant; use that lease (LEASEHOLD_TOKEN), or another resource"
                 );
-                return Err(Failure::new(NOT_ACQUIRED, NESTED, message));
+                return Err(Failure::new(NOT_ACQUIRED, NESTED_LOCK, message));
             }
         }
         if !enclosing.is_empty() && !self.wait.is_zero() {

@@ -9,7 +9,7 @@ use leasehold_client::internal::{TTL_DEFAULT, WorkReport, end_with, expected_los
 use leasehold_client::{Client, Error, LeaseGuard, LeaseState};
 use leasehold_clock::{Clock, MachineClock};
 
-use super::claim::{ClaimArgs, ClaimOptions, ClaimResult, KindArgs, NESTED, await_release};
+use super::claim::{ClaimArgs, ClaimOptions, ClaimResult, KindArgs, NESTED_LOCK, await_release};
 use crate::common::{Common, duration};
 use crate::exit::{Exit, Failure, NOT_ACQUIRED, OTHER, TIMED_OUT};
 use crate::lock::schedule::TTL_PER_KILL_AFTER;
@@ -181,7 +181,9 @@ impl JobArgs {
     ) -> Result<ClaimResult, Failure> {
         let claimed = self.claim.claim(client, terms, signals).await;
         let claimed = claimed.map_err(|failure| match (failure.code, self.conflict_exit_code) {
-            (NOT_ACQUIRED, Some(code)) if failure.reason != NESTED => Failure { code, ..failure },
+            (NOT_ACQUIRED, Some(code)) if failure.reason != NESTED_LOCK => {
+                Failure { code, ..failure }
+            }
             _ => failure,
         })?;
         let is_first = !common.is_under_way.swap(true, Ordering::Relaxed);

@@ -257,7 +257,7 @@ impl ConnectionManager {
             // backoff.
             Fault::QueueFull { .. } | Fault::TooManyRequests { .. } => return,
             // Every node returns this fault, so switching would not help.
-            Fault::OldMember => return,
+            Fault::OutdatedMember => return,
             Fault::NoLeader { leader_address: Some(leader) } => {
                 self.leader_elsewhere = Some(leader.clone());
                 self.follow_leader(now);

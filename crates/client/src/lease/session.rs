@@ -442,7 +442,7 @@ impl Session {
             Some(
                 fault @ (Fault::ShuttingDown
                 | Fault::NodeRemoved { .. }
-                | Fault::Storage { .. }
+                | Fault::StorageFailed { .. }
                 | Fault::OtherCluster { .. }),
             ) => self.stream_failed(&fault, now),
             Some(fault) => self.connections.on_fault(&fault, &self.claims, now),

@@ -830,15 +830,15 @@ fn a_denial_cancels_an_unsettled_acquire_and_does_not_stop_renewals_or_releases(
 
 #[test]
 fn an_old_member_is_blamed_for_a_timeout_only_if_no_attempt_may_have_applied() {
-    for (first, is_definite) in [(Fault::OldMember, true), (unknown(), false)] {
+    for (first, is_definite) in [(Fault::OutdatedMember, true), (unknown(), false)] {
         let mut harness = Harness::acquiring(0);
-        for fault in [first, Fault::OldMember] {
+        for fault in [first, Fault::OutdatedMember] {
             let (attempt, _) = harness.next_message().1;
             harness.answer(attempt, failed(fault));
         }
         harness.at(10_000);
         assert_eq!(
-            harness.changes()[0] == ClaimEvent::Failed(Fault::OldMember.into()),
+            harness.changes()[0] == ClaimEvent::Failed(Fault::OutdatedMember.into()),
             is_definite
         );
     }

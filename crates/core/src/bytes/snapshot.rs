@@ -251,9 +251,10 @@ mod tests {
             assert_eq!(LeaseState::restore(&state.snapshot()).is_ok(), is_read, "{now}");
         }
         let mut state = LeaseState::new(Settings::default());
-        for (now, answer) in
-            [(NOW_MAX.0, Answer::Pulsed), (NOW_MAX.0 + 1, Answer::Refused(Refusal::Exhausted))]
-        {
+        for (now, answer) in [
+            (NOW_MAX.0, Answer::Pulsed),
+            (NOW_MAX.0 + 1, Answer::Refused(Refusal::CounterExhausted)),
+        ] {
             let applied = state.apply(LeaseTime(now), &[Command::Pulse]);
             assert_eq!(applied.outcomes[0].answer, answer, "{now}");
         }

@@ -231,7 +231,7 @@ fn every_outcome() -> Vec<Outcome> {
         Refusal::TooManyClaims { reached: reached(false) },
         Refusal::TooManyWaiters { resource: lock.clone(), reached: reached(true) },
         Refusal::GracePeriod { remaining_ms: 5 },
-        Refusal::Exhausted,
+        Refusal::CounterExhausted,
     ];
     refusals.extend(reasons.map(|why| Refusal::Ended { why }));
     let (waiting, held) = (Standing::Waiting { place: 3 }, Standing::Held { token: token(4) });
@@ -464,6 +464,6 @@ fn commands_are_refused_when_tokens_are_exhausted_even_at_revision_zero() {
     let largest = hex("00 00 ffffffffffffffffff01 00 00 00 00");
     let snapshot = [&fresh[..settings_end], &largest].concat();
     let state = LeaseState::restore(&snapshot).expect("a state with all tokens issued");
-    let state = check_from(state, &[(0, &[acquire("ann"), PULSE], &["EXHAUSTED"; 2])]);
+    let state = check_from(state, &[(0, &[acquire("ann"), PULSE], &["COUNTER_EXHAUSTED"; 2])]);
     assert_eq!(state.snapshot(), snapshot);
 }

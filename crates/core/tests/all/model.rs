@@ -319,7 +319,7 @@ impl Scenario {
         );
 
         self.record_coverage(&applied);
-        let exhausted = Answer::Refused(Refusal::Exhausted);
+        let exhausted = Answer::Refused(Refusal::CounterExhausted);
         self.left += u64::from(self.original.has_overdue_claims());
         self.exhausted |= applied.outcomes.iter().any(|outcome| outcome.answer == exhausted);
         self.commands += batch.commands.len() as u64;

@@ -318,7 +318,7 @@ pub(crate) fn fault_from_wire(fault: &pb::ForwardFault) -> Fault {
     match Fault::from_metadata(&fault.reason, &|name| fault.metadata.get(name).cloned()) {
         // The leader is stopping, not this node. Another node will lead.
         Some(Fault::ShuttingDown) => Fault::NoLeader { leader_address: None },
-        Some(fault @ Fault::Storage { .. }) => {
+        Some(fault @ Fault::StorageFailed { .. }) => {
             Fault::OutcomeUnknown { why: format!("the leader reported: {fault}") }
         }
         Some(fault) => fault,
@@ -347,7 +347,7 @@ mod tests {
 
     #[test]
     fn a_storage_fault_or_an_unknown_fault_of_the_leader_means_an_unknown_outcome() {
-        let storage = fault_to_wire(&Fault::Storage { why: "full".to_owned() });
+        let storage = fault_to_wire(&Fault::StorageFailed { why: "full".to_owned() });
         for fault in [pb::ForwardFault { reason: "NEWER".to_owned(), ..storage.clone() }, storage] {
             assert!(matches!(fault_from_wire(&fault), Fault::OutcomeUnknown { .. }), "{fault:?}");
         }

@@ -29,12 +29,12 @@ impl Health {
         let why = with_causes(fault);
         error!(why, "the disk failed: the store is stopping");
         self.failure.send_modify(|first| _ = first.get_or_insert_with(|| why.clone()));
-        Fault::Storage { why }
+        Fault::StorageFailed { why }
     }
 
     /// Returns an error if the storage has failed.
     pub(crate) fn check(&self) -> Result<(), Fault> {
-        self.failure.borrow().clone().map_or(Ok(()), |why| Err(Fault::Storage { why }))
+        self.failure.borrow().clone().map_or(Ok(()), |why| Err(Fault::StorageFailed { why }))
     }
 
     /// The fault for a request that comes after the engine has stopped.

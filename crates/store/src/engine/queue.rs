@@ -285,7 +285,7 @@ impl Receiver {
                 return Some(job);
             }
             let why = String::from("an earlier write of this stream failed; open a new stream");
-            job.fail(Fault::Database { why });
+            job.fail(Fault::DatabaseUnavailable { why });
         }
     }
 
@@ -398,7 +398,7 @@ mod tests {
         receiver.next(0, 0).expect("the write of the other stream");
         assert!(receiver.next(0, 0).is_none());
         let outcome = later.outcome().now_or_never();
-        assert!(matches!(outcome, Some(Err(Problem::Fault(Fault::Database { .. })))));
+        assert!(matches!(outcome, Some(Err(Problem::Fault(Fault::DatabaseUnavailable { .. })))));
     }
 
     #[test]

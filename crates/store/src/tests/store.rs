@@ -171,7 +171,8 @@ async fn after_a_disk_failure_every_request_reports_it() {
     store.write(checked("r", 1, 1, [put("k", "v")])).await.expect("accepted");
     assert_eq!(store.health.check(), Ok(()));
     backend.fail_at(backend.syncs() + 1);
-    let is_storage = |problem: &Problem| matches!(problem, Problem::Fault(Fault::Storage { .. }));
+    let is_storage =
+        |problem: &Problem| matches!(problem, Problem::Fault(Fault::StorageFailed { .. }));
     for sequence in 2..5 {
         let answer = store.write(checked("r", 1, sequence, [])).await.expect_err("the disk died");
         assert!(is_storage(&answer), "{answer}");

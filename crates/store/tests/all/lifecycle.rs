@@ -110,7 +110,7 @@ async fn the_store_stops_without_acknowledging_writes_if_its_file_is_deleted() {
             true => store.client.write(write("r", 7, 1, [])).await.map(drop),
             false => store.client.status(pb::StatusRequest::default()).await.map(drop),
         };
-        assert_eq!(failure(&answer.expect_err("the file is gone")).reason, "STORAGE");
+        assert_eq!(failure(&answer.expect_err("the file is gone")).reason, "STORAGE_FAILED");
         let error = store.served.await.expect("does not panic").expect_err("the file is gone");
         assert!(with_causes(&error).contains("mount the volume"), "{error:?}");
     }

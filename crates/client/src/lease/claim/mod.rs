@@ -151,7 +151,7 @@ pub(crate) struct Claim {
     /// Number of Acquires with the current request id that may still be applied.
     unsettled: u32,
     /// The last Acquire failed because a member runs a version that does not support it.
-    saw_old_member: bool,
+    saw_outdated_member: bool,
     /// Whether the wait for a grace period has been logged.
     logged_grace_period: bool,
     /// The attempt in flight. Nothing else is sent until it is answered or times out.
@@ -271,7 +271,7 @@ impl Claim {
             aged_grant_at: None,
             first_sent: None,
             unsettled: 0,
-            saw_old_member: false,
+            saw_outdated_member: false,
             logged_grace_period: false,
             in_flight: None,
             may_be_delayed: false,
@@ -590,7 +590,7 @@ impl Claim {
     /// The fault to report when the time limit has passed.
     fn timeout_fault(&self, step: &Step<'_>) -> Fault {
         match self.first_sent {
-            Some(_) if self.saw_old_member && self.unsettled == 0 => Fault::OldMember,
+            Some(_) if self.saw_outdated_member && self.unsettled == 0 => Fault::OutdatedMember,
             Some(_) => outcome_unknown("no definite answer within the time limit"),
             None => step.unreachable.cloned().unwrap_or(Fault::NoLeader { leader_address: None }),
         }

@@ -21,7 +21,7 @@ impl Claim {
         step: &mut Step<'_>,
     ) {
         self.clear_in_flight(attempt);
-        self.saw_old_member = false;
+        self.saw_outdated_member = false;
         self.unsettled = self.unsettled.saturating_sub(1);
         self.on_claim_state(sent, answer, step);
     }
@@ -35,11 +35,11 @@ impl Claim {
         step: &mut Step<'_>,
     ) {
         let awaited = self.clear_in_flight(attempt);
-        let is_too_old = matches!(problem, Problem::Fault(Fault::OldMember));
-        if is_too_old && !self.saw_old_member && !self.acquire.wait.is_none() {
+        let is_too_old = matches!(problem, Problem::Fault(Fault::OutdatedMember));
+        if is_too_old && !self.saw_outdated_member && !self.acquire.wait.is_none() {
             self.log_wait(problem);
         }
-        self.saw_old_member = is_too_old;
+        self.saw_outdated_member = is_too_old;
         if problem.surely_not_applied() {
             self.unsettled = self.unsettled.saturating_sub(1);
         }

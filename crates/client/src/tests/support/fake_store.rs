@@ -219,7 +219,7 @@ impl FakeStore {
                 outcome.map_err(Problem::from)
             }
             (Some(WriteFault::NotApplied | WriteFault::NotAppliedThenOvertaken), _) => {
-                Err(Fault::Database { why: "it is busy".into() }.into())
+                Err(Fault::DatabaseUnavailable { why: "it is busy".into() }.into())
             }
             (Some(WriteFault::NotAuthenticated), _) => {
                 Err(AccessRefusal::NotAuthenticated { why: "it was replaced".into() }.into())
@@ -257,7 +257,10 @@ impl StoreService for FakeStore {
             let (mut unsent, mut has_failed) = (Vec::new(), false);
             while let Some(Ok(pb::WriteStreamRequest { attempt, write })) = requests.next().await {
                 let (fault, answer) = match has_failed {
-                    true => (None, Err(Fault::Database { why: "an earlier write".into() }.into())),
+                    true => (
+                        None,
+                        Err(Fault::DatabaseUnavailable { why: "an earlier write".into() }.into()),
+                    ),
                     false => store.write_with_fault(write.expect("a write")),
                 };
                 has_failed = matches!(answer, Err(Problem::Fault(_)));

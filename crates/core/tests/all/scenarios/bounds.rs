@@ -94,8 +94,8 @@ fn a_batch_that_could_overflow_a_counter_is_refused_without_side_effects() {
     );
     let before = state.snapshot();
     let many = [acquire("cy@a"), acquire("dan@b"), PULSE, PULSE];
-    let state = check_from(state, &[(62_000, &many, &["EXHAUSTED"; 4])]);
-    let state = check_from(state, &[(u64::MAX, &[PULSE], &["EXHAUSTED"])]);
+    let state = check_from(state, &[(62_000, &many, &["COUNTER_EXHAUSTED"; 4])]);
+    let state = check_from(state, &[(u64::MAX, &[PULSE], &["COUNTER_EXHAUSTED"])]);
     assert_eq!(state.snapshot(), before);
     let renewed = "ann held #18446744073709551598 for 10000";
     check_from(state, &[(62_000, &[renew(&[u64::MAX - 17], &[])], &[renewed])]);

@@ -103,7 +103,7 @@ impl Model {
             || beyond(self.next_token, most)
             || beyond(self.revision, 4 * most + batch.len() as u128)
         {
-            let refused = self.outcome(Answer::Refused(Refusal::Exhausted));
+            let refused = self.outcome(Answer::Refused(Refusal::CounterExhausted));
             return ApplyResult { outcomes: vec![refused; batch.len()], ..ApplyResult::default() };
         }
         self.now = self.now.max(at.0);

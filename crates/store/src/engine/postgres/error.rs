@@ -142,7 +142,7 @@ pub(super) enum TransactionError {
 
 impl TransactionError {
     pub(super) fn not_applied(why: String) -> Self {
-        Self::Lost(Fault::Database { why })
+        Self::Lost(Fault::DatabaseUnavailable { why })
     }
 
     pub(super) fn unknown(why: String) -> Self {
@@ -182,7 +182,7 @@ impl From<StorageFault> for TransactionError {
 impl From<TransactionError> for Fault {
     fn from(error: TransactionError) -> Self {
         match error {
-            TransactionError::RolledBack(why) => Self::Database { why },
+            TransactionError::RolledBack(why) => Self::DatabaseUnavailable { why },
             TransactionError::Lost(fault) => fault,
         }
     }

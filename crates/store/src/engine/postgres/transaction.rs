@@ -58,7 +58,7 @@ pub(super) enum Skip {
 pub(super) fn busy() -> Fault {
     let why = "another transaction holds the resource; retry, or end that transaction (see \
                pg_stat_activity)";
-    Fault::Database { why: why.into() }
+    Fault::DatabaseUnavailable { why: why.into() }
 }
 
 /// Waits a few seconds in the database's queue for the lock on a high-water mark. If the result is
