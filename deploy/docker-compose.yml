@@ -58,14 +58,14 @@ x-node: &node
   command: [server]
   healthcheck: {<<: *health, test: [CMD, leasehold, health, "127.0.0.1:7100"]}
 
-# The host name gives each node its name and its `peer_address`.
+# The host name gives each node its name and its `advertise_peer_address`.
 x-node-settings: &node-settings
   <<: *client
   LEASEHOLD__CLUSTER_NAME: compose
   LEASEHOLD__DATA_DIR: /data
   LEASEHOLD__CLIENT_LISTEN: 0.0.0.0:7100
   LEASEHOLD__PEER_LISTEN: 0.0.0.0:7200
-  LEASEHOLD__HTTP__LISTEN: 0.0.0.0:7400
+  LEASEHOLD__METRICS__LISTEN: 0.0.0.0:7400
   LEASEHOLD__TLS__PLAIN_TEXT: "true"
   LEASEHOLD__PEER_TLS__PLAIN_TEXT: "true"
 
@@ -74,19 +74,19 @@ services:
     <<: *node
     build: {context: .., dockerfile: deploy/Dockerfile}
     hostname: lease-1
-    environment: {<<: *node-settings, LEASEHOLD__CLIENT_ADDRESS: "127.0.0.1:7101"}
+    environment: {<<: *node-settings, LEASEHOLD__ADVERTISE_CLIENT_ADDRESS: "127.0.0.1:7101"}
     ports: ["127.0.0.1:7101:7100"]
     volumes: ["lease-1:/data"]
   lease-2:
     <<: *node
     hostname: lease-2
-    environment: {<<: *node-settings, LEASEHOLD__CLIENT_ADDRESS: "127.0.0.1:7102"}
+    environment: {<<: *node-settings, LEASEHOLD__ADVERTISE_CLIENT_ADDRESS: "127.0.0.1:7102"}
     ports: ["127.0.0.1:7102:7100"]
     volumes: ["lease-2:/data"]
   lease-3:
     <<: *node
     hostname: lease-3
-    environment: {<<: *node-settings, LEASEHOLD__CLIENT_ADDRESS: "127.0.0.1:7103"}
+    environment: {<<: *node-settings, LEASEHOLD__ADVERTISE_CLIENT_ADDRESS: "127.0.0.1:7103"}
     ports: ["127.0.0.1:7103:7100"]
     volumes: ["lease-3:/data"]
 
@@ -113,7 +113,7 @@ services:
       <<: *client
       LEASEHOLD__DATA_DIR: /data
       LEASEHOLD__LISTEN: 0.0.0.0:7300
-      LEASEHOLD__HTTP__LISTEN: 0.0.0.0:7500
+      LEASEHOLD__METRICS__LISTEN: 0.0.0.0:7500
       LEASEHOLD__TLS__PLAIN_TEXT: "true"
     ports: ["127.0.0.1:7300:7300"]
     volumes: ["store:/data"]

@@ -48,7 +48,7 @@ func read(t *testing.T, dir, name string) string {
 
 func TestWaitersObserversAndWorkersSeeNoErrorDuringABearerRotation(t *testing.T) {
 	t.Parallel()
-	node, dir := startSecureCluster(t, accepting("old", "new"), ", certificate_needed = false")
+	node, dir := startSecureCluster(t, accepting("old", "new"), ", require_client_certificate = false")
 	var logged syncBuffer
 	config := leasehold.Config{
 		Endpoints: []string{node}, TLS: &tls.Config{RootCAs: x509.NewCertPool()}, Logger: slog.New(slog.NewTextHandler(&logged, nil)),
@@ -143,7 +143,7 @@ func TestANewCertificateReplacesARefusedOneButAnExpiredOneReplacesNone(t *testin
 }
 
 func TestAnUntrustedCertificateIsAnErrorEvenIfTheServerNeedsNone(t *testing.T) {
-	node, dir := startSecureCluster(t, accepting(), ", certificate_needed = false")
+	node, dir := startSecureCluster(t, accepting(), ", require_client_certificate = false")
 	untrusted := t.TempDir()
 	command(t, "certs", untrusted, "--client", "worker")
 	t.Setenv("LEASEHOLD_CA", dir+"/ca.pem")

@@ -158,7 +158,7 @@ func startCluster(t *testing.T, settings string, options ...string) string {
 		name = "node"
 		data_dir = "%s/data"
 		client_listen = %q
-		client_address = "127.0.0.1:1"
+		advertise_client_address = "127.0.0.1:1"
 		peer_listen = %q
 		%s`, dir, address, freeAddress(), settings))
 	// The node exits when its stdin closes, even if the test panics.

@@ -166,7 +166,7 @@ create or replace view leasehold.location as
 -- `fence` does not check this. The table has no key, so that pg_repack leaves it alone.
 create table if not exists leasehold.binding (
   tables text not null,
-  -- Only with `postgres.single`, because a failover to a synchronous standby loses nothing.
+  -- Only with `postgres.allow_unreplicated`, because a failover to a synchronous standby loses nothing.
   timeline bigint,
   -- The row's own `xmin`. It differs after a restore of only the data.
   written_by xid not null

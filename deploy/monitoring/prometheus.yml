@@ -1,4 +1,4 @@
-# An example Prometheus config for the cluster of docs/operating.md. Each server needs `listen` in its section [http].
+# An example Prometheus config for the cluster of docs/operating.md. Each server needs `listen` in its section [metrics].
 global:
   # The rules need an interval of 30 s or less.
   scrape_interval: 15s
@@ -9,7 +9,7 @@ rule_files: [alerts.yml]
 # Keep the names of the jobs, because the rules use them to find servers that have never answered.
 # The label `cluster` keeps several clusters apart. With only one cluster, you can leave it out.
 #
-# For servers with `tls = true` in [http], add this to their job:
+# For servers with `tls = true` in [metrics], add this to their job:
 #
 #   scheme: https
 #   tls_config: {ca_file: /etc/leasehold/ca.pem}

@@ -95,7 +95,7 @@ class Cluster:
         self.tls = ssl.create_default_context(cafile=certs / "ca.pem")
         self.tls.load_cert_chain(certs / "operator.pem", certs / "operator.key")
         return (
-            f'[tls]\nca = "{certs}/ca.pem"\ncertificate_needed = {json.dumps(needs_certificate)}\n'
+            f'[tls]\nca = "{certs}/ca.pem"\nrequire_client_certificate = {json.dumps(needs_certificate)}\n'
             f'certificate = "{certs}/server.pem"\nkey = "{certs}/server.key"\n'
         )
 
@@ -122,7 +122,7 @@ class Cluster:
                 "server",
                 (
                     f'cluster_name = "test"\nname = "{name}"\npeer_listen = "127.0.0.1:{testkit.free_port()}"\n'
-                    f'client_address = "{relay.address}"\n{settings}'
+                    f'advertise_client_address = "{relay.address}"\n{settings}'
                 ),
             )
         relay.target = node.address

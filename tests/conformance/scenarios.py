@@ -379,7 +379,7 @@ def only_the_release_of_a_valid_lease_skips_the_lock_delay(testbed):
     driver.start_acquire("lost").fails("IN_LOCK_DELAY")
 
 
-@scenario(20, settings='[cluster]\nended_memory = "2s"\n')
+@scenario(20, settings='[cluster]\nrequest_id_retention = "2s"\n')
 def a_lease_that_the_cluster_has_ended_is_reported_as_lost(testbed):
     ttl = 24_000
     lease = testbed.start_driver().acquire("forced", ttl)

@@ -23,7 +23,7 @@ fn sh(cluster: &Cluster, code: i32, script: &str) -> String {
 
 /// A node and a store with metrics, and with a value of a megabyte.
 async fn start() -> Cluster {
-    let http = || "[http]\nlisten = '127.0.0.1:0'\n".to_owned();
+    let http = || "[metrics]\nlisten = '127.0.0.1:0'\n".to_owned();
     let options = Options { node_config: http(), store_config: http(), ..Options::default() };
     let cluster = stable_cluster_with(1, options).await;
     fs::write(cluster.directory().join("value"), vec![b'v'; 1 << 20]).unwrap();

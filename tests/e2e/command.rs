@@ -262,7 +262,7 @@ async fn balancer(backends: Vec<String>, delay: std::time::Duration) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn behind_a_slow_load_balancer_only_a_hung_node_is_reported_as_down() {
-    let node_keys = "client_address = \"127.0.0.1:9\"".to_owned();
+    let node_keys = "advertise_client_address = \"127.0.0.1:9\"".to_owned();
     let cluster = Cluster::start_with(3, Options { node_keys, ..Options::default() }).await;
     let nodes =
         |first: usize| (first..first + 3).map(|at| cluster.address(at % 3).to_owned()).collect();

@@ -211,7 +211,7 @@ async fn grants_stop_without_a_quorum_and_resume_when_it_returns() {
 #[tokio::test]
 async fn a_lagging_follower_catches_up_from_a_snapshot() {
     let options = Options {
-        node_config: "[snapshots]\nentries = 50\nkeep = 10\n".into(),
+        node_config: "[snapshots]\nentries = 50\nkeep_entries = 10\n".into(),
         ..Options::default()
     };
     let mut cluster = Cluster::start_with(3, options).await;

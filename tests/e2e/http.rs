@@ -352,8 +352,8 @@ async fn tls_permissions_limits_audit_and_metrics_also_apply_to_http() {
     let files = SecurityFiles::new();
     let mut options = files.options();
     options.node_config +=
-        "[http]\nlisten = '127.0.0.1:0'\n[limits]\nrequests_per_client_max = 5\n";
-    options.store_config += "[http]\nlisten = '127.0.0.1:0'\n";
+        "[metrics]\nlisten = '127.0.0.1:0'\n[limits]\nrequests_per_second_per_client_max = 5\n";
+    options.store_config += "[metrics]\nlisten = '127.0.0.1:0'\n";
     let cluster = stable_cluster_with(1, options).await;
     let (address, path) = (cluster.address(0), format!("{LEASE}/Acquire"));
     let mut bob = HttpConnection::with(&files.connector("bob"), address).await;
@@ -387,5 +387,5 @@ async fn tls_permissions_limits_audit_and_metrics_also_apply_to_http() {
     assert_eq!(count("requests_total{method=Acquire,outcome=ok}"), 1.0);
     assert_eq!(count("requests_total{method=Acquire,outcome=refused}"), 3.0);
     assert_eq!(count("requests_total{method=Write,outcome=ok}"), 1.0);
-    assert!(count("limit_reached_total{limit=requests_per_client_max}") >= 1.0);
+    assert!(count("limit_reached_total{limit=requests_per_second_per_client_max}") >= 1.0);
 }

@@ -428,9 +428,9 @@ async fn an_operator_changes_the_settings_of_a_running_cluster() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_logs_the_commands_needed_to_apply_changed_cluster_settings() {
     let mut cluster = Cluster::start(1).await;
-    // `claims_max` has its default value, and `ended_memory` cannot be lowered. `ttl_min` must
+    // `claims_max` has its default value, and `request_id_retention` cannot be lowered. `ttl_min` must
     // change before `ttl_max`.
-    let section = "\n[cluster]\nclaims_max = 2000000\nended_memory = '9s'\n\
+    let section = "\n[cluster]\nclaims_max = 2000000\nrequest_id_retention = '9s'\n\
                    lock_delay_max = '90min'\nttl_max = '500ms'\nttl_min = '400ms'\n";
     cluster.configure(0, |config| config + section);
     for (start, count) in [3, 0].into_iter().enumerate() {
@@ -440,7 +440,10 @@ async fn a_member_logs_the_commands_needed_to_apply_changed_cluster_settings() {
             let log = cluster.log(0);
             log.lines().filter(|it| it.contains("ignores [cluster]")).nth(start).map(str::to_owned)
         });
-        assert!(warning.contains("ended_memory is 1m, and not 9s: correct the"), "{warning}");
+        assert!(
+            warning.contains("request_id_retention is 1m, and not 9s: correct the"),
+            "{warning}"
+        );
         let commands = warning.split('`').filter_map(|it| it.strip_prefix("leasehold cluster "));
         assert_eq!(commands.clone().count(), count, "{warning}");
         for command in commands {

@@ -122,7 +122,7 @@ async fn a_client_does_not_switch_to_another_cluster_found_at_the_leader_address
     let other = init_single_node(&cluster, stray, &[]).await;
     for node in 0..3 {
         cluster.configure(node, |text| {
-            format!("client_address = \"{}\"\n{text}", cluster.address(stray))
+            format!("advertise_client_address = \"{}\"\n{text}", cluster.address(stray))
         });
         cluster.terminate(node);
         cluster.start_node(node);

@@ -14,7 +14,7 @@ def peak_mib(node):
 
 
 def test_restart_and_snapshot_install_need_at_most_25_percent_extra_memory(directory):
-    cluster = Cluster(directory, settings="[snapshots]\nbytes = 25000000\nkeep = 10\n")
+    cluster = Cluster(directory, settings="[snapshots]\nbytes = 25000000\nkeep_entries = 10\n")
     node = cluster.follower()
 
     def highest(field):

@@ -130,7 +130,7 @@ fn count_grants_from_queue(records: &[Record]) -> [[u32; 3]; 2] {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sessions_and_unary_calls_stay_correct_while_nodes_are_replaced() {
     // Snapshots are frequent, so that new and restarted nodes get their state from one.
-    let node_config = "[snapshots]\nentries = 100\nkeep = 10\n".to_owned();
+    let node_config = "[snapshots]\nentries = 100\nkeep_entries = 10\n".to_owned();
     let mut cluster = Cluster::start_with(3, Options { node_config, ..Options::default() }).await;
     let mut workload = Workload::start(&cluster);
     workload.wait_for_every_case().await;

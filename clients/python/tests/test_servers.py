@@ -109,7 +109,7 @@ def test_a_password_in_an_address_is_not_printed(url):
 @pytest.mark.parametrize(("key", "kind"), [("applied", Refused), ("renamed", Error)])
 def test_an_unknown_reason_is_kept_and_is_a_refusal_only_if_nothing_was_applied(directory, start, key, kind):
     port = free_port()
-    node = new_node(directory, f'client_address = "127.0.0.1:{port}"').address
+    node = new_node(directory, f'advertise_client_address = "127.0.0.1:{port}"').address
     start(f"""
         import asyncio
         async def copy(source, sink):

@@ -19,7 +19,7 @@ pub use crate::transport::timeouts::Timeouts;
 pub enum NodeMessage {
     Answered(u64, Reply),
     Pushed(RequestId),
-    Welcome { leader_id: Option<NodeId>, request_memory: Duration },
+    Welcome { leader_id: Option<NodeId>, request_id_retention: Duration },
     Ignored,
 }
 
@@ -30,8 +30,8 @@ pub fn node_message(response: pb::SessionResponse) -> Result<NodeMessage, BadFie
             NodeMessage::Pushed(request)
         }
         wire::NodeMessage::Ignored => NodeMessage::Ignored,
-        wire::NodeMessage::Welcome(wire::Welcome { leader_id, request_memory, .. }) => {
-            NodeMessage::Welcome { leader_id, request_memory }
+        wire::NodeMessage::Welcome(wire::Welcome { leader_id, request_id_retention, .. }) => {
+            NodeMessage::Welcome { leader_id, request_id_retention }
         }
     })
 }

@@ -161,13 +161,13 @@ impl LeaseState {
         let mut ages: Vec<Revision> = self.claims.iter().map(|(_, claim)| claim.age).collect();
         ages.sort_unstable();
         let times: Vec<LeaseTime> = self.ended_ids.iter().map(|id| id.at).collect();
-        let forgotten = self.counters.now.0.checked_sub(self.settings.ended_memory_ms);
+        let forgotten = self.counters.now.0.checked_sub(self.settings.request_id_retention_ms);
         ages.is_sorted_by(|a, b| a < b)
             && ages.last().is_none_or(|age| *age <= self.counters.revision)
             && times.is_sorted()
             && times.last().is_none_or(|time| *time <= self.counters.now)
             && times.first().is_none_or(|time| forgotten.is_none_or(|until| time.0 > until))
-            && times.len() as u64 <= self.settings.ended_memory_max
+            && times.len() as u64 <= self.settings.request_ids_retained_max
             && self.ended_ids.is_consistent()
     }
 
@@ -450,10 +450,10 @@ mod tests {
                 state.ended_ids = ended_ids_of(&[ended(8, 101), ended(9, 100)]);
             }),
             (I5, "an ended id that should be forgotten", |state| {
-                state.counters.now = LeaseTime(state.settings.ended_memory_ms + 100);
+                state.counters.now = LeaseTime(state.settings.request_id_retention_ms + 100);
             }),
             (I5, "too many ended ids", |state| {
-                state.settings.ended_memory_max = 1;
+                state.settings.request_ids_retained_max = 1;
             }),
             (I5, "an ended id that is not indexed", |state| state.ended_ids.lose_an_id(&id(5))),
             (I5, "an ended id in the share of another caller", |state| {
@@ -514,7 +514,7 @@ mod tests {
     #[test]
     fn boundary_values_satisfy_the_invariants() {
         let mut state = valid_state();
-        state.settings.ended_memory_max = 2;
+        state.settings.request_ids_retained_max = 2;
         state.counters.revision = age(&state, 11);
         assert_eq!(state.broken_invariants(), [""; 0], "ended ids at both limits");
         claim(&mut state, 4).deadline = LeaseTime(200);
@@ -524,7 +524,7 @@ mod tests {
             let broken = state.broken_invariants();
             assert_eq!(!broken.contains(&I1), waits, "ties expire in order of age");
         }
-        state.counters.now = LeaseTime(state.settings.ended_memory_ms + 99);
+        state.counters.now = LeaseTime(state.settings.request_id_retention_ms + 99);
         let broken = state.broken_invariants();
         assert!(!broken.contains(&I5), "an id is kept for its whole retention: {broken:?}");
     }

@@ -28,10 +28,10 @@ pub struct Settings {
     /// Longest lock-delay of a new claim. A longer request is refused.
     pub lock_delay_max: LockDelay,
     /// How long the request id of an ended claim is remembered, in ms of lease time: 1 s to 24 h.
-    pub ended_memory_ms: u64,
+    pub request_id_retention_ms: u64,
     /// How many ended request ids are remembered: 1 to 100,000,000. At the limit, an id is evicted
     /// from the busiest connection of the caller with the most ids.
-    pub ended_memory_max: u64,
+    pub request_ids_retained_max: u64,
     /// How often the leader commits lease time while claims are live or ids are remembered, in ms:
     /// 1 to a quarter of `ttl_min`. A new leader continues from the last committed value, so a
     /// failover can delay expiries by up to this interval.
@@ -69,8 +69,8 @@ impl Default for Settings {
             ttl_min: LeaseTtl::from_ms(SECOND_MS).expect("a second is a ttl"),
             ttl_max: LeaseTtl::MAX,
             lock_delay_max: LockDelay::from_ms(3_600 * SECOND_MS).expect("an hour is a lock-delay"),
-            ended_memory_ms: 60 * SECOND_MS,
-            ended_memory_max: 1_000_000,
+            request_id_retention_ms: 60 * SECOND_MS,
+            request_ids_retained_max: 1_000_000,
             stamp_interval_ms: 250,
             ends_per_entry: 256,
         }
@@ -88,8 +88,13 @@ impl Settings {
         within("waiters_per_resource_max", self.waiters_per_resource_max, 0, COUNT_MAX)?;
         within("claims_per_client_max", self.claims_per_client_max, 1, COUNT_MAX)?;
         within("waiters_per_client_max", self.waiters_per_client_max, 0, COUNT_MAX)?;
-        within("ended_memory_ms", self.ended_memory_ms, SECOND_MS, LeaseTtl::MAX.as_ms())?;
-        within("ended_memory_max", self.ended_memory_max, 1, COUNT_MAX)?;
+        within(
+            "request_id_retention_ms",
+            self.request_id_retention_ms,
+            SECOND_MS,
+            LeaseTtl::MAX.as_ms(),
+        )?;
+        within("request_ids_retained_max", self.request_ids_retained_max, 1, COUNT_MAX)?;
         within("ends_per_entry", self.ends_per_entry, 1, COUNT_MAX)?;
         if self.ttl_min > self.ttl_max {
             let allowed = format!("at most ttl_max ({})", self.ttl_max);
@@ -107,8 +112,12 @@ impl Settings {
     pub fn check_change_to(&self, next: &Self) -> Result<(), BadField> {
         next.check()?;
         for (field, old, new) in [
-            ("ended_memory_ms", self.ended_memory_ms, next.ended_memory_ms),
-            ("ended_memory_max", self.ended_memory_max, next.ended_memory_max),
+            ("request_id_retention_ms", self.request_id_retention_ms, next.request_id_retention_ms),
+            (
+                "request_ids_retained_max",
+                self.request_ids_retained_max,
+                next.request_ids_retained_max,
+            ),
         ] {
             if new < old {
                 return Err(BadField::new(field, format!("{new}"), format!("at least {old}")));
@@ -145,10 +154,16 @@ mod tests {
             change(&mut next);
             old.check_change_to(&next).map_err(|bad| bad.field.into_owned())
         };
-        assert_eq!(changed(|next| next.ended_memory_ms += 1), Ok(()));
+        assert_eq!(changed(|next| next.request_id_retention_ms += 1), Ok(()));
         assert_eq!(changed(|next| next.claims_max = 1), Ok(()));
-        assert_eq!(changed(|next| next.ended_memory_ms -= 1), Err("ended_memory_ms".into()));
-        assert_eq!(changed(|next| next.ended_memory_max -= 1), Err("ended_memory_max".into()));
+        assert_eq!(
+            changed(|next| next.request_id_retention_ms -= 1),
+            Err("request_id_retention_ms".into())
+        );
+        assert_eq!(
+            changed(|next| next.request_ids_retained_max -= 1),
+            Err("request_ids_retained_max".into())
+        );
         assert_eq!(changed(|next| next.claims_max = 0), Err("claims_max".into()));
     }
 
@@ -165,8 +180,14 @@ mod tests {
         let waiters = refused(|settings| settings.waiters_per_resource_max = COUNT_MAX + 1);
         assert_eq!(waiters.field, "waiters_per_resource_max");
         assert_eq!(refused(|settings| settings.ttl_max = ttl(999)).field, "ttl_min");
-        assert_eq!(refused(|settings| settings.ended_memory_ms = 999).field, "ended_memory_ms");
-        assert_eq!(refused(|settings| settings.ended_memory_max = 0).field, "ended_memory_max");
+        assert_eq!(
+            refused(|settings| settings.request_id_retention_ms = 999).field,
+            "request_id_retention_ms"
+        );
+        assert_eq!(
+            refused(|settings| settings.request_ids_retained_max = 0).field,
+            "request_ids_retained_max"
+        );
         assert_eq!(refused(|settings| settings.ends_per_entry = 0).field, "ends_per_entry");
     }
 

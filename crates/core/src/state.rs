@@ -160,7 +160,8 @@ impl LeaseState {
     }
 
     fn forget_ended(&mut self) {
-        if let Some(until) = self.counters.now.0.checked_sub(self.settings.ended_memory_ms) {
+        if let Some(until) = self.counters.now.0.checked_sub(self.settings.request_id_retention_ms)
+        {
             self.ended_ids.forget_until(LeaseTime(until));
         }
     }
@@ -362,7 +363,7 @@ impl LeaseState {
         was_claim: bool,
     ) {
         let ended = EndedId { request, why, at: self.counters.now, caller, connection, was_claim };
-        self.ended_ids.remember(ended, self.settings.ended_memory_max);
+        self.ended_ids.remember(ended, self.settings.request_ids_retained_max);
     }
 
     /// Grants a resource to its connected waiters in FIFO order, until a waiter conflicts with the

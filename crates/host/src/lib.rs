@@ -46,7 +46,7 @@ pub use config::{
 pub use context::Context;
 pub use files::{TooFewFiles, max_connections_for_file_limit, raise_open_files};
 pub use log::{LogConfig, LogFormat, LogSection, StartLogError, start_log};
-pub use monitor::config::{HttpSection, MonitorConfig, Prefixes};
+pub use monitor::config::{MetricsSection, MonitorConfig, Prefixes};
 pub use monitor::http::HTTP_THREAD;
 pub use monitor::scrape::{Histogram, Scrape, Timer};
 pub use monitor::{Daemon, DaemonKind, Monitor, MonitorError};

@@ -17,8 +17,8 @@ pub struct TlsSection {
     certificate: Option<PathBuf>,
     key: Option<PathBuf>,
     ca: Option<PathBuf>,
-    certificate_needed: Option<bool>,
-    allowed: Option<Vec<String>>,
+    require_client_certificate: Option<bool>,
+    allowed_principals: Option<Vec<String>>,
     plain_text: Option<bool>,
 }
 
@@ -28,9 +28,9 @@ pub struct PortSecurity {
     /// The files for TLS. `None`: no connection is encrypted.
     pub tls: Option<TlsFiles>,
     /// Whether clients must present a certificate.
-    pub certificate_needed: bool,
+    pub require_client_certificate: bool,
     /// The principals that may connect. `None` allows any valid certificate.
-    pub allowed: Option<Vec<Pattern>>,
+    pub allowed_principals: Option<Vec<Pattern>>,
     /// Whether connections without TLS are accepted.
     pub plain_text: bool,
 }
@@ -38,14 +38,26 @@ pub struct PortSecurity {
 impl Default for PortSecurity {
     /// Without TLS.
     fn default() -> Self {
-        Self { tls: None, certificate_needed: true, allowed: None, plain_text: true }
+        Self {
+            tls: None,
+            require_client_certificate: true,
+            allowed_principals: None,
+            plain_text: true,
+        }
     }
 }
 
 impl TlsSection {
     /// Checks the section for the port that listens on `listen`. Also reads the files.
     pub fn checked(self, listen: SocketAddr) -> Result<PortSecurity, BadField> {
-        let Self { certificate, key, ca, certificate_needed, allowed, plain_text } = self;
+        let Self {
+            certificate,
+            key,
+            ca,
+            require_client_certificate,
+            allowed_principals,
+            plain_text,
+        } = self;
         let is_local = listen.ip().to_canonical().is_loopback();
         if certificate.is_none() && !plain_text.unwrap_or(is_local) {
             let allowed = "a certificate and its key, or `plain_text = true`, because other \
@@ -58,23 +70,24 @@ impl TlsSection {
         {
             return Err(BadField::new(missing, "nothing", "the path of a PEM file"));
         }
-        if certificate_needed == Some(true) && ca.is_none() {
+        if require_client_certificate == Some(true) && ca.is_none() {
             let allowed = "the CA that signs the client certificates";
             return Err(BadField::new("ca", "nothing", allowed));
         }
-        let allowed = allowed.map(|all| all.iter().map(|one| Pattern::new(one)).collect());
+        let allowed =
+            allowed_principals.map(|all| all.iter().map(|one| Pattern::new(one)).collect());
         let allowed: Option<Vec<_>> = allowed
             .transpose()
-            .map_err(|bad: BadField| BadField { field: "allowed".into(), ..bad })?;
+            .map_err(|bad: BadField| BadField { field: "allowed_principals".into(), ..bad })?;
         if allowed.is_some() && ca.is_none() {
-            let expected = "the CA that signs the certificates listed in `allowed`";
+            let expected = "the CA that signs the certificates listed in `allowed_principals`";
             return Err(BadField::new("ca", "nothing", expected));
         }
         let security = PortSecurity {
             plain_text: plain_text.unwrap_or(certificate.is_none()),
             tls: certificate.is_some().then_some(TlsFiles { certificate, key, ca }),
-            certificate_needed: certificate_needed.unwrap_or(true),
-            allowed,
+            require_client_certificate: require_client_certificate.unwrap_or(true),
+            allowed_principals: allowed,
         };
         match security.server() {
             Ok(_) => Ok(security),
@@ -93,9 +106,9 @@ impl PortSecurity {
         let TlsFiles { certificate, key, ca } = self.tls.clone().unwrap_or_default();
         let texts = |all: &[Pattern]| all.iter().map(|one| one.as_str().to_owned()).collect();
         TlsSection {
-            certificate_needed: ca.is_some().then_some(self.certificate_needed),
+            require_client_certificate: ca.is_some().then_some(self.require_client_certificate),
             plain_text: (self.tls.is_some() || self.is_open(listen)).then_some(self.plain_text),
-            allowed: self.allowed.as_deref().map(texts),
+            allowed_principals: self.allowed_principals.as_deref().map(texts),
             certificate,
             key,
             ca,
@@ -110,8 +123,8 @@ impl PortSecurity {
     /// The server side of TLS. `None`: the port accepts only plain text.
     pub fn server(&self) -> Result<Option<TlsServer>, LoadError> {
         let load = |files| {
-            let allowed = self.allowed.clone();
-            TlsServer::load(files, self.certificate_needed, allowed, self.plain_text)
+            let allowed = self.allowed_principals.clone();
+            TlsServer::load(files, self.require_client_certificate, allowed, self.plain_text)
         };
         self.tls.as_ref().map(load).transpose()
     }
@@ -162,9 +175,12 @@ mod tests {
             ("certificate = 'a'", "key"),
             ("key = 'a'", "certificate"),
             ("ca = 'a'", "certificate"),
-            ("certificate = 'a'\nkey = 'b'\nallowed = ['*']", "ca"),
-            ("certificate = 'a'\nkey = 'b'\ncertificate_needed = true", "ca"),
-            ("certificate = 'a'\nkey = 'b'\nca = 'c'\nallowed = ['w']", "allowed"),
+            ("certificate = 'a'\nkey = 'b'\nallowed_principals = ['*']", "ca"),
+            ("certificate = 'a'\nkey = 'b'\nrequire_client_certificate = true", "ca"),
+            (
+                "certificate = 'a'\nkey = 'b'\nca = 'c'\nallowed_principals = ['w']",
+                "allowed_principals",
+            ),
             ("certificate = '/none/a'\nkey = '/none/b'", "certificate"),
         ] {
             let bad = section(text, "127.0.0.1:1").expect_err(text);

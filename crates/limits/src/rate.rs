@@ -53,11 +53,11 @@ impl Rate {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::table::REQUESTS_PER_CLIENT;
+    use crate::table::REQUESTS_PER_SECOND_PER_CLIENT;
 
     #[test]
     fn the_rate_limit_applies_per_client_and_per_second() {
-        let (start, limit) = (Instant::now(), REQUESTS_PER_CLIENT.with(2));
+        let (start, limit) = (Instant::now(), REQUESTS_PER_SECOND_PER_CLIENT.with(2));
         let count = |rate: &Rate, caller, ms| {
             rate.count(Caller::from_number(caller), || start + Duration::from_millis(ms))
         };

@@ -101,7 +101,7 @@ node_limits! {
     /// Applies separately to waiting Acquire calls, sessions and watches.
     STREAMS_PER_CLIENT streams_per_client_max = MANY, "open calls of one kind", CALLER, 1 => MANY;
     /// Renewals, releases and cancellations do not count. 0: no limit.
-    REQUESTS_PER_CLIENT requests_per_client_max = 0, "requests a second", CALLER, 0 => MANY;
+    REQUESTS_PER_SECOND_PER_CLIENT requests_per_second_per_client_max = 0, "requests a second", CALLER, 0 => MANY;
     /// Split equally between the configured prefixes. An extra 5% is kept for expired and
     /// force-released leases.
     HISTORY_RECORDS history_records_max = 200_000, "ended leases in the history", ALL, 0 => MANY;

@@ -128,12 +128,12 @@ pub struct SnapshotPolicy {
     pub bytes: u64,
     /// How many log entries to keep after a snapshot, so that slightly lagging followers can catch
     /// up.
-    pub keep: u64,
+    pub keep_entries: u64,
 }
 
 impl Default for SnapshotPolicy {
     fn default() -> Self {
-        Self { entries: 10_000, bytes: 64 << 20, keep: 1_000 }
+        Self { entries: 10_000, bytes: 64 << 20, keep_entries: 1_000 }
     }
 }
 

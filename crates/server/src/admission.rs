@@ -2,7 +2,7 @@
 //!
 //! [`Admission::admit`] refuses a request for four reasons, in this order: the client expects
 //! another cluster, it lacks the permission, the node is stopping, or the caller is above
-//! `requests_per_client_max`. Renewals, releases and cancels need no permission and are not
+//! `requests_per_second_per_client_max`. Renewals, releases and cancels need no permission and are not
 //! rate-limited, so that a holder can always keep or end its lease. Each session, watch and waiting
 //! call needs a *permit*. At the limit, a new session evicts another one, but a new watch or
 //! waiting call is refused. Expensive work waits in a fair queue for its *turn*.
@@ -35,7 +35,7 @@ const WATCH_BYTES: usize = 6 << 10;
 /// The admission checks for a call, in addition to the cluster id and permission checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Policy {
-    /// Refused during shutdown, and counted towards `requests_per_client_max`.
+    /// Refused during shutdown, and counted towards `requests_per_second_per_client_max`.
     RateLimited,
     /// Refused during shutdown.
     WhileRunning,
@@ -67,7 +67,7 @@ impl Admission {
             node,
             stopping,
             limits: limits.clone(),
-            requests: Rate::new(limits.requests_per_client_max()),
+            requests: Rate::new(limits.requests_per_second_per_client_max()),
             sessions: Pool::new(limits.sessions_max(), per_client),
             watches: Quota::new(limits.watches_max(), per_client),
             waiting_calls: Quota::new(limits.waiting_calls_max(), per_client),

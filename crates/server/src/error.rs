@@ -12,7 +12,7 @@ pub enum ServeError {
     /// The node cannot listen on a configured address.
     #[error(transparent)]
     Listen(#[from] CannotListen),
-    /// The HTTP port cannot be opened.
+    /// The metrics port cannot be opened.
     #[error(transparent)]
     Monitor(#[from] leasehold_host::MonitorError),
     /// A file for TLS or for the access rules cannot be used any more.

@@ -73,9 +73,9 @@ pub(crate) async fn start(
         access: protection.rules.clone(),
     };
     let (feed, changes) = broadcast::channel(Limits::from(&config.limits).feed_lag_max);
-    let client_host = Some(config.client_address.host());
+    let client_host = Some(config.advertise_client_address.host());
     monitor.watch_port(&listeners.client, Some(CONNECTIONS.with(connections_max)), client_host);
-    monitor.watch_port(&listeners.peer, None, Some(config.peer_address.host()));
+    monitor.watch_port(&listeners.peer, None, Some(config.advertise_peer_address.host()));
     let disk = machine.disk.clone();
     let (starting, incarnation) = start_node(config, machine, feed)?;
     let history = Arc::new(History::new(monitor.clone(), config.limits.history_records_max));
@@ -141,8 +141,8 @@ pub(crate) fn start_node(
     let node_config = NodeConfig {
         cluster_name: config.cluster_name.clone(),
         name: config.name.clone(),
-        client_address: config.client_address.clone(),
-        peer_address: config.peer_address.clone(),
+        client_address: config.advertise_client_address.clone(),
+        peer_address: config.advertise_peer_address.clone(),
         timing,
         limits,
         snapshots: config.snapshots.clone(),

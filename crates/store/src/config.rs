@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use leasehold_fence::Floor;
 use leasehold_host::{
-    BadConfig, ConfigError, ConfigSources, HttpSection, LogConfig, LogFormat, LogSection,
+    BadConfig, ConfigError, ConfigSources, LogConfig, LogFormat, LogSection, MetricsSection,
     MonitorConfig, PortSecurity, TlsSection, check_files, config_text, data_directory,
     listen_address, load_config, parse_config, required,
 };
@@ -64,7 +64,7 @@ pub struct Config {
     pub grant_keys: Option<PathBuf>,
     /// TLS settings of the client port.
     pub tls: PortSecurity,
-    /// The HTTP port, and the resource groups in metrics.
+    /// The metrics port, and the resource groups in metrics.
     pub monitor: MonitorConfig,
     /// Format and filter of the log.
     pub log: LogConfig,
@@ -149,7 +149,7 @@ struct RawConfig {
     grant_keys: Option<PathBuf>,
     tls: TlsSection,
     prefixes: Vec<String>,
-    http: HttpSection,
+    metrics: MetricsSection,
     log: LogSection,
 }
 
@@ -213,7 +213,7 @@ impl From<&Config> for RawConfig {
             grant_keys: config.grant_keys.clone(),
             tls: config.tls.section(config.listen),
             prefixes: config.monitor.prefixes.to_vec(),
-            http: (&config.monitor).into(),
+            metrics: (&config.monitor).into(),
             log: (&config.log).into(),
         }
     }
@@ -238,7 +238,7 @@ impl TryFrom<RawConfig> for Config {
             listen,
             access: raw.access,
             grant_keys: raw.grant_keys,
-            monitor: raw.http.checked(raw.prefixes, &tls, &[listen])?,
+            monitor: raw.metrics.checked(raw.prefixes, &tls, &[listen])?,
             tls,
             floor: Floor::new(raw.floor),
             cluster_id: ClusterId::parse_optional(&raw.cluster_id)?,
@@ -340,7 +340,8 @@ mod tests {
     #[test]
     fn the_printed_config_hides_the_url_of_the_database() {
         let url = Some("postgresql://store:s3cret@db/orders".to_owned());
-        let engine = EngineConfig::Postgres(PostgresConfig { url, single: true, ca: None });
+        let engine =
+            EngineConfig::Postgres(PostgresConfig { url, allow_unreplicated: true, ca: None });
         let text = Config { engine, ..Config::default() }.to_toml();
         assert!(text.contains("[postgres]\nurl = \"(secret)\"\nsingle = true\n"), "{text}");
     }
@@ -397,7 +398,7 @@ mod tests {
             format!("postgres.url = {url}"),
             format!("postgres.uri = '{url}'"),
             format!("postgres.url = ['{url}']"),
-            format!("postgres = {{ url = '{url}', single = 1 }}"),
+            format!("postgres = {{ url = '{url}', allow_unreplicated = 1 }}"),
             format!("postgres = '{url}'"),
             format!("engine = '{url}'"),
             format!("'{url}' = 1"),

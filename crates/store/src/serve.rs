@@ -120,7 +120,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// Opens the HTTP port and the store, then binds the client port.
+    /// Opens the metrics port and the store, then binds the client port.
     pub async fn bind(config: Config) -> Result<Self, ServeError> {
         let (protection, tls) = (protection_of(&config)?, config.tls.server()?);
         let (address, monitor) = (config.listen, monitor_of(&config));

@@ -34,7 +34,7 @@ table! {
         } => "UNREACHABLE", Unavailable, UNAVAILABLE, NOT_APPLIED, SOON;
         /// This client has exceeded its rate limit.
         ///
-        /// Back off, or raise `requests_per_client_max`.
+        /// Back off, or raise `requests_per_second_per_client_max`.
         #[error("{reached}; retry shortly")]
         TooManyRequests {
             /// The limit.

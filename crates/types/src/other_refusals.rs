@@ -263,7 +263,7 @@ table! {
             => "HAS_VOTED", FailedPrecondition, OTHER, NOT_APPLIED, NEVER;
         /// A node is unreachable at its peer address, or refuses to join.
         ///
-        /// Check that the node runs, and check its `peer_address`, `[peer_tls]` and firewall.
+        /// Check that the node runs, and check its `advertise_peer_address`, `[peer_tls]` and firewall.
         #[error("{name} cannot join: at {address}, {why}")]
         CannotJoin {
             /// The name of the node.

@@ -305,7 +305,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
         description: "15,000 cancels of unknown ids and 15,000 claims that expire; then an acquire \
                       from the same address, whose lease has ended, arrives once more",
         from: Origin::HonestAddress,
-        setup: Setup { cluster_settings: "ended_memory_max = 5000", ..Setup::DEFAULT },
+        setup: Setup { cluster_settings: "request_ids_retained_max = 5000", ..Setup::DEFAULT },
         minimum: &[("cancels", 6_000)],
         run: |target| Box::pin(quotas::forget_ended_ids(target)),
         ..DEFAULT

@@ -45,8 +45,8 @@ BAD_VALUES = {
     "applications.A={a/},secure=true": "Choose a name",
     "applications.a={a/},secure=true,accessSecret=own": "Move the rule to your file",
     "nodes.settings.data_dir=/tmp": "Remove it",
-    "nodes.settings.http.tls=true": "Remove it",
-    "nodes.settings.http=off": "must be a section",
+    "nodes.settings.metrics.tls=true": "Remove it",
+    "nodes.settings.metrics=off": "must be a section",
     "nodes.settings.tls=true,tls.serverSecret=a,tls.clientSecret=b": "must be a section",
     "monitoring.rules=alerts.yml": "--set-file",
 }
@@ -74,7 +74,7 @@ def test_the_helm_notes_warn_about_missing_protections_and_backups(release):
         "ui.enabled=false": everybody,
         "accessSecret=c": everybody,
         f"{tls},nodes.settings.tls.plain_text=true": everybody,
-        f"{tls},store.settings.tls.certificate_needed=false": everybody,
+        f"{tls},store.settings.tls.require_client_certificate=false": everybody,
         tls: "every pod with a client certificate is an admin",
         f"{tls},accessSecret=c": "the store accepts forged tokens",
         f"{tls},grantKeysSecret=d": "between the nodes is not encrypted",
@@ -236,7 +236,7 @@ def test_a_lease_survives_enabling_tls_access_rules_and_proofs(release):
         lease.wait_for_rival()
     release.wait(lambda: "NO_PROOFS" in release.attempt("--output=json", "doctor").stdout, "the warning of `doctor`")
     with ContendedLease(release, "10s", *release.identity()) as lease:
-        optional = "nodes.settings.tls.certificate_needed=false,store.settings.tls.certificate_needed=false"
+        optional = "nodes.settings.tls.require_client_certificate=false,store.settings.tls.require_client_certificate=false"
         release.shell(f"{release.block('tls.plain_text=false').rstrip()} --set {optional}")
         lease.wait_for_rival()
     release.wait_until_healthy()
@@ -310,7 +310,7 @@ def start_postgresql(directory):
 
 @pytest.mark.long
 def test_two_stores_in_postgresql_refuse_a_late_write_even_after_a_restart(release):
-    release.shell(start_postgresql(release.directory) + release.block("install-sql").rstrip() + " --set store.settings.postgres.single=true")
+    release.shell(start_postgresql(release.directory) + release.block("install-sql").rstrip() + " --set store.settings.postgres.allow_unreplicated=true")
     release.wait_until_healthy()
     assert "refused with 73" in release.run_block("status late"), "the late write was accepted"
     old = release.uids("pods", "store")
@@ -329,7 +329,7 @@ def test_an_embedded_store_moves_to_postgresql_with_its_data(release):
     release.run_block("status late")
     release.run_block("data backup")
     release.shell(start_postgresql(release.directory) + release.block("install-sql").partition("helm install")[0])
-    release.shell(release.block("--cascade=foreground").rstrip() + " --set store.settings.postgres.single=true")
+    release.shell(release.block("--cascade=foreground").rstrip() + " --set store.settings.postgres.allow_unreplicated=true")
     release.run_block("data restore")
     release.wait_until_healthy()
     assert release.run("data", "get", "jobs/report", "status").strip() == "done", "the value is lost"

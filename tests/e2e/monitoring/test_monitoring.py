@@ -35,7 +35,7 @@ def http_get(url, ca=None):
 
 
 class MonitoredCluster(Cluster):
-    """Three nodes and a store with TLS. The HTTP ports of the nodes use TLS, too."""
+    """Three nodes and a store with TLS. The metrics ports of the nodes use TLS, too."""
 
     def __init__(self, directory):
         self.directory, self.binary, self.certs = directory, LEASEHOLD, directory / "certs"
@@ -60,7 +60,7 @@ class MonitoredCluster(Cluster):
 
     def start_daemon(self, name, subcommand, settings, scheme):
         target = f"127.0.0.1:{free_port()}"
-        http = f'[http]\nlisten = "{target}"\ntls = {json.dumps(scheme == "https")}\n'
+        http = f'[metrics]\nlisten = "{target}"\ntls = {json.dumps(scheme == "https")}\n'
         daemon = Daemon(self.directory, name, subcommand, settings + self.tls_section("tls", "server", "ca") + http)
         daemon.target, daemon.url = target, f"{scheme}://{target}"
         return daemon.start(LEASEHOLD)

@@ -123,7 +123,7 @@ async fn the_history_works_without_a_leader_and_reports_the_whole_outage() {
 
 #[tokio::test]
 async fn the_history_survives_a_shutdown_and_reports_a_gap_after_a_crash() {
-    let node_config = "[snapshots]\nentries = 4\nkeep = 0".to_owned();
+    let node_config = "[snapshots]\nentries = 4\nkeep_entries = 0".to_owned();
     let mut cluster = Cluster::start_with(1, Options { node_config, ..Options::default() }).await;
     let compact = async |cluster: &Cluster| {
         for _ in 0..10 {

@@ -1,4 +1,4 @@
-//! The HTTP port of nodes and stores.
+//! The metrics port of nodes and stores.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
@@ -18,7 +18,7 @@ use crate::harness::{Cluster, Options, full_disk, text, wait_for};
 use crate::security::SecurityFiles;
 
 const PREFIXES: &str = "prefixes = ['jobs/', 'jobs/nightly/']\n";
-const HTTP: &str = "[http]\nlisten = '127.0.0.1:0'\n";
+const HTTP: &str = "[metrics]\nlisten = '127.0.0.1:0'\n";
 
 /// The status and the body of the response. `None` if the port is closed.
 fn get(address: &str, path: &str) -> Option<(u16, String)> {
@@ -281,7 +281,7 @@ async fn each_event_updates_its_metric_and_clients_cannot_increase_cardinality()
 
 #[tokio::test]
 async fn the_lease_count_metric_is_correct_after_a_snapshot_install() {
-    let node_config = format!("[snapshots]\nentries = 5\nkeep = 0\n{HTTP}");
+    let node_config = format!("[snapshots]\nentries = 5\nkeep_entries = 0\n{HTTP}");
     let mut cluster = Cluster::start_with(3, Options { node_config, ..Options::default() }).await;
     let follower = (cluster.wait_for_leader().await + 1) % 3;
     cluster.kill(follower);
@@ -341,7 +341,7 @@ async fn a_node_without_a_cluster_or_a_majority_is_live_but_not_ready() {
 async fn a_store_with_a_full_disk_and_a_full_log_is_ready_and_reports_both() {
     let address = free_address().to_string();
     let options = Options {
-        store_config: format!("[http]\nlisten = '{address}'"),
+        store_config: format!("[metrics]\nlisten = '{address}'"),
         stderr: Some(|| full_disk().unwrap()),
         ..Options::default()
     };

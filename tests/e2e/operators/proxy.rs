@@ -34,7 +34,7 @@ async fn move_behind_proxy(cluster: &mut Cluster, node: usize) {
     let address = listener.local_addr().unwrap();
     tokio::spawn(serve_proxy(listener, cluster.nodes[node].peer_address.unwrap()));
     cluster.kill(node);
-    cluster.configure(node, |config| format!("peer_address = '{address}'\n{config}"));
+    cluster.configure(node, |config| format!("advertise_peer_address = '{address}'\n{config}"));
     cluster.start_node(node);
 }
 

@@ -71,7 +71,7 @@ async fn roll_back(cluster: &mut Cluster, node: usize) {
 
 #[tokio::test]
 async fn suggested_fixes_repair_a_member_even_if_it_advertises_an_unreachable_address() {
-    let node_keys = "client_address = '127.0.0.1:9'".to_owned();
+    let node_keys = "advertise_client_address = '127.0.0.1:9'".to_owned();
     let mut cluster = Cluster::start_with(3, Options { node_keys, ..Options::default() }).await;
     wait_until_resolved(&cluster, "").await;
     cluster.kill(1);

@@ -56,7 +56,7 @@ def test_a_restore_survives_kills_and_accepts_no_late_write(directory, primary, 
     def start_store():
         if engine == "embedded":
             return daemon.start(LEASEHOLD).process, Client(cluster.endpoints, daemon.address)
-        replica = Replica(directory, primary.url("store"), "postgres.single = true")
+        replica = Replica(directory, primary.url("store"), "postgres.allow_unreplicated = true")
         return replica, Client(cluster.endpoints, replica.address())
 
     store, client = start_store()
@@ -89,7 +89,7 @@ def test_a_restore_survives_kills_and_accepts_no_late_write(directory, primary, 
 
 def test_a_restore_never_makes_the_fence_of_an_application_accept_a_stale_token(directory, primary, cluster, backup):
     file, _, token = backup
-    client = Client(cluster.endpoints, Replica(directory, primary.url("store"), "postgres.single = true").address())
+    client = Client(cluster.endpoints, Replica(directory, primary.url("store"), "postgres.allow_unreplicated = true").address())
     restore, _ = start_restore(client, file, 5)
     newer = int(cluster.run("acquire", "newer"))
     used = {RESOURCES[0]: newer, RESOURCES[1]: token, "own": newer}

@@ -90,7 +90,7 @@ def test_the_store_reports_why_it_cannot_use_a_database(directory, primary, stan
     for user in ["postgres", "maker"]:
         assert "the role owner owns objects" in (output := Replica(directory, owned(user)).refusal()), output
     assert Replica(directory, "postgresql://[").wait(TIMEOUT) == 78, "an error in the config"
-    with replicas(directory, primary.url(), settings=["postgres.single = true"]) as [single]:
+    with replicas(directory, primary.url(), settings=["postgres.allow_unreplicated = true"]) as [single]:
         assert append(single.stub(), "single", 1, 1, "x").revision == 1
     primary.set_standby_names("*")
 
@@ -143,7 +143,7 @@ def test_a_store_accepts_the_certificates_that_psql_accepts(directory):
     url = f"postgresql://postgres@localhost:{server.port}/postgres"
     server.start("listen_addresses=127.0.0.1")
     install(server.url())
-    store = lambda options: Replica(directory, url + options, "postgres.single = true")
+    store = lambda options: Replica(directory, url + options, "postgres.allow_unreplicated = true")
     plain = store("")
     assert plain.address() and "not encrypted" in plain.output()
     plain.kill()
@@ -200,7 +200,7 @@ def test_the_store_accepts_hosted_database_urls_or_reports_the_unsupported_optio
         (f"{named}?sslcert=client.pem", "`sslcert`"),
     ]:
         with mock.patch.dict(os.environ, SSL_CERT_FILE=str(ca)):
-            store = Replica(directory, url, "postgres.single = true")
+            store = Replica(directory, url, "postgres.allow_unreplicated = true")
         assert refusal in store.refusal() if refusal else store.address(), (url, store.output())
         assert "s3cret" not in store.output(), url
         store.kill()
@@ -392,7 +392,7 @@ RESTORES = {
 @pytest.mark.parametrize("how", RESTORES)
 def test_a_store_is_unbound_after_its_database_went_back(directory, cluster, cluster_id, how, restarts):
     server, resource = start_primary(directory), f"restored/{how}/{restarts}"
-    start = lambda: Replica(directory, server.url("store"), "postgres.single = true")
+    start = lambda: Replica(directory, server.url("store"), "postgres.allow_unreplicated = true")
     replica = start()
     client = lambda: Client(cluster.endpoints, bind(replica.address(), cluster_id))
     old = int(client().run("acquire", resource))
@@ -428,7 +428,7 @@ def test_a_store_is_unbound_after_its_database_went_back(directory, cluster, clu
 def test_a_store_that_finds_an_older_timeline_does_not_advise_a_restart_alone(directory, cluster):
     server = start_primary(directory)
     original = server.data
-    with replicas(directory, server.url("store"), settings=["postgres.single = true"]) as [replica]:
+    with replicas(directory, server.url("store"), settings=["postgres.allow_unreplicated = true"]) as [replica]:
         read = Client(cluster.endpoints, replica.address()), "data", "get", "r", "log"
         promote_copy(server)()
         wait_for_error("unbound", *read)
@@ -453,19 +453,19 @@ def test_raise_floor_binds_a_restored_store_only_with_a_new_token(directory, pri
 def test_a_change_of_the_setting_single_decides_whether_a_promotion_unbinds_the_store(directory):
     primary, standby = start_pair(directory)
     timeline = lambda server: server.sql("select timeline from leasehold.binding")[0][0]
-    for single, expected in [("true", 1), ("false", None)]:
-        with replicas(directory, primary.url("store"), settings=[f"postgres.single = {single}"]):
+    for allowed, expected in [("true", 1), ("false", None)]:
+        with replicas(directory, primary.url("store"), settings=[f"postgres.allow_unreplicated = {allowed}"]):
             assert timeline(primary) == expected
-    # After a failover, no standby is left, so the operator sets `single`.
+    # After a failover, no standby is left, so the operator sets `allow_unreplicated`.
     primary.stop()
     standby.run("pg_ctl", "-D", standby.data, "-w", "promote")
-    with replicas(directory, standby.url("store"), settings=["postgres.single = true"], cluster_id=None) as [replica]:
+    with replicas(directory, standby.url("store"), settings=["postgres.allow_unreplicated = true"], cluster_id=None) as [replica]:
         assert append(replica.stub(), "r", 5, 1, "x") and timeline(standby) == 2
 
 
 def test_an_operator_repairs_mistyped_floors_and_marks_even_after_a_restore(directory, cluster, cluster_id):
     server, huge = start_primary(directory), 1 << 62
-    with replicas(directory, server.url("store"), settings=["postgres.single = true"], cluster_id=cluster_id) as [replica]:
+    with replicas(directory, server.url("store"), settings=["postgres.allow_unreplicated = true"], cluster_id=cluster_id) as [replica]:
         store, client = replica.stub(), Client(cluster.endpoints, replica.address())
         old = int(client.run("acquire", "mistyped/old"))
         append(store, "mistyped/mark", huge, 1, "kept")

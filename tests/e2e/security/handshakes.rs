@@ -112,11 +112,15 @@ async fn each_port_accepts_and_identifies_exactly_the_clients_that_its_tls_confi
         ("server", "", "- ? ? ? ? ? bearer:ci"),
         ("server", "trusts", "- - cn:ann cn:bob - cn:ann bearer:ci"),
         ("server", "trusts; plain_text = true", "? - cn:ann cn:bob - cn:ann bearer:ci"),
-        ("server", "trusts; certificate_needed = false", "- ? cn:ann cn:bob - cn:ann bearer:ci"),
-        ("server", "trusts; allowed = ['cn:eve', 'cn:a*']", "- - cn:ann - - cn:ann -"),
         (
             "server",
-            "trusts; certificate_needed = false; allowed = ['cn:ann']",
+            "trusts; require_client_certificate = false",
+            "- ? cn:ann cn:bob - cn:ann bearer:ci",
+        ),
+        ("server", "trusts; allowed_principals = ['cn:eve', 'cn:a*']", "- - cn:ann - - cn:ann -"),
+        (
+            "server",
+            "trusts; require_client_certificate = false; allowed_principals = ['cn:ann']",
             "- - cn:ann - - cn:ann -",
         ),
         ("elsewhere", "plain_text = true", "? - - - - - -"),

@@ -214,7 +214,8 @@ async fn admin_operations_are_recorded_in_the_audit_log_with_their_outcomes() {
 
 #[tokio::test]
 async fn a_client_cannot_evict_the_retained_request_ids_of_another_client_on_the_same_ip() {
-    let node_config = "[cluster]\nended_memory = '1h'\nended_memory_max = 4\n".to_owned();
+    let node_config =
+        "[cluster]\nrequest_id_retention = '1h'\nrequest_ids_retained_max = 4\n".to_owned();
     let cluster = stable_cluster_with(1, Options { node_config, ..Options::default() }).await;
     let connect = || LeaseServiceClient::new(wire::channel(cluster.address(0)));
     let claims = Vec::from_iter((0..10).map(|_| acquire("a", "", TTL)));

@@ -43,8 +43,8 @@ fn settings() -> Settings {
         waiters_per_client_max: 100_000_000,
         ttl_min: LeaseTtl::from_ms(1_000).expect("a ttl"),
         ttl_max: LeaseTtl::from_ms(20_000).expect("a ttl"),
-        ended_memory_ms: 5_000,
-        ended_memory_max: 8,
+        request_id_retention_ms: 5_000,
+        request_ids_retained_max: 8,
         stamp_interval_ms: 250,
         ends_per_entry: 2,
         ..Settings::default()

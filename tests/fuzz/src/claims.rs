@@ -149,7 +149,7 @@ struct Harness {
 impl Harness {
     fn new() -> Self {
         let second = Duration::from_secs(1);
-        let settings = Settings { request_timeout: second * 10, request_memory: second * 60 };
+        let settings = Settings { request_timeout: second * 10, request_id_retention: second * 60 };
         let now = Reading { monotonic: second, raw: second, boot: second };
         Self {
             claims: Claims::new(settings, Arc::new(Counter::default()), now),

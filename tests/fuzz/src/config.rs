@@ -24,7 +24,7 @@ fn server(text: &str) {
     };
     within_bounds(&config);
     let again = Config::parse(&config.to_toml()).expect("what was accepted is accepted again");
-    // Without a CA, `certificate_needed` has no effect and is not printed.
+    // Without a CA, `require_client_certificate` has no effect and is not printed.
     let (tls, peer_tls) = (config.tls.clone(), config.peer_tls.clone());
     assert_eq!(Config { tls, peer_tls, ..again }, config);
 }
@@ -38,7 +38,7 @@ fn within_bounds(config: &Config) {
     );
     assert!(timing.election_max <= Duration::from_secs(60) && !timing.heartbeat.is_zero());
     assert!(config.cluster.check().is_ok());
-    assert!(config.snapshots.keep <= config.snapshots.entries);
+    assert!(config.snapshots.keep_entries <= config.snapshots.entries);
 }
 
 fn quoted(text: &str) -> String {

@@ -10,7 +10,7 @@ use super::revision_order;
 
 /// How long a cluster remembers the request id of an ended claim, by default. Later the id counts
 /// as new.
-const REQUEST_MEMORY_NS: u64 = 60_000_000_000;
+const REQUEST_ID_RETENTION_NS: u64 = 60_000_000_000;
 
 /// Checks refused, cancelled and successful requests, and the length of waits.
 pub(crate) fn check(index: &IndexedHistory<'_>) -> Vec<Violation> {
@@ -71,7 +71,7 @@ impl Refusals {
     /// The line that proves that the id was never granted.
     fn contradicts_a_grant(&self) -> Option<usize> {
         let remembered =
-            |answered: u64| self.last_sent_ns.saturating_sub(answered) < REQUEST_MEMORY_NS;
+            |answered: u64| self.last_sent_ns.saturating_sub(answered) < REQUEST_ID_RETENTION_NS;
         let wait_over = self.wait_over.filter(|(answered, _)| remembered(*answered));
         let only = self.only.filter(|_| !self.has_others);
         wait_over.map(|(_, line)| line).or(only)
@@ -134,11 +134,11 @@ fn is_after_cancel(record: &Record, cancel: &Cancel) -> bool {
     let revision = cancel.outcome.ok().and_then(|answer| answer.revision);
     match record {
         Record::Acquire(call) => {
-            answered < call.invoked_ns && call.invoked_ns - answered < REQUEST_MEMORY_NS
+            answered < call.invoked_ns && call.invoked_ns - answered < REQUEST_ID_RETENTION_NS
         }
         Record::Event(event) => {
             let remembered =
-                event.received_ns.saturating_sub(cancel.invoked_ns) < REQUEST_MEMORY_NS;
+                event.received_ns.saturating_sub(cancel.invoked_ns) < REQUEST_ID_RETENTION_NS;
             remembered && revision.is_some_and(|revision| revision < event.revision)
         }
         _ => false,

@@ -45,8 +45,8 @@ impl Replica {
             waiters_per_client_max: 100_000_000,
             ttl_min: LeaseTtl::from_ms(1_000).expect("a valid ttl"),
             ttl_max: LeaseTtl::from_ms(60_000).expect("a valid ttl"),
-            ended_memory_ms: config.memory_ms,
-            ended_memory_max: 1_000,
+            request_id_retention_ms: config.memory_ms,
+            request_ids_retained_max: 1_000,
             stamp_interval_ms: 250,
             ..Settings::default()
         };

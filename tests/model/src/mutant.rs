@@ -11,7 +11,7 @@ pub enum Mutant {
     /// Waiting claims have no deadline.
     WaitersNeverExpire,
     /// The request ids of ended claims are not remembered.
-    NoEndedMemory,
+    NoRequestIdRetention,
     /// The request ids of ended claims are remembered for a shorter time than a message can be in
     /// flight.
     MemoryTooShort,

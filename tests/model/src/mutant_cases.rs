@@ -93,7 +93,7 @@ fn state_machine() -> Vec<MutantCase> {
             bound_waiting,
         ),
         case(Mutant::WaitersNeverExpire, "waiting claims have no deadline", L2, bound_waiting),
-        case(Mutant::NoEndedMemory, "ended ids are not remembered", S7, two_messages),
+        case(Mutant::NoRequestIdRetention, "ended ids are not remembered", S7, two_messages),
         case(
             Mutant::MemoryTooShort,
             "ended ids are forgotten while an acquire can be in flight",

@@ -17,7 +17,7 @@ pub(crate) fn apply_entry(
     match config.mutant {
         Mutant::PromotionResetsDeadline => promote_with_new_deadline(lease, at, &commands),
         Mutant::WaitersNeverExpire => keep_waiters(lease, at, commands),
-        Mutant::NoEndedMemory => {
+        Mutant::NoRequestIdRetention => {
             let result = lease.apply(at, &commands);
             let range = result.lease.view().ended_bytes.clone();
             Transition { lease: result.lease.rewritten(range, &[0]), ..result }

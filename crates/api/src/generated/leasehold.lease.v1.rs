@@ -1056,7 +1056,7 @@ pub struct SessionWelcome {
     /// How long the cluster remembers the request id of an ended claim. Retry an id for at most half of this
     /// time. Then cancel it and use a new one, because the cluster treats a forgotten id as a new claim.
     #[prost(message, optional, tag = "5")]
-    pub request_memory: ::core::option::Option<::prost_types::Duration>,
+    pub request_id_retention: ::core::option::Option<::prost_types::Duration>,
     /// The client addresses of all members. With them, a client finds the cluster even if every node that it was configured with
     /// has been replaced.
     #[prost(string, repeated, tag = "6")]

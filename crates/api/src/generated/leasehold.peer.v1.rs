@@ -92,7 +92,7 @@ pub struct Call {
     /// The node that the sender wants to reach. Any other node refuses the call.
     ///
     /// An empty `Call` asks which node answers at an address. It needs no proof, and only `Introduce` accepts it. A node
-    /// answers only if it belongs to no cluster and has `replace_emptied` set.
+    /// answers only if it belongs to no cluster and has `replace_emptied_after` set.
     #[prost(uint64, tag = "2")]
     pub to_node_id: u64,
 }

@@ -98,7 +98,7 @@ impl Layout {
                  name = {name:?}\n\
                  data_dir = {}\n\
                  client_listen = {client_address:?}\n\
-                 client_address = {advertised:?}\n\
+                 advertise_client_address = {advertised:?}\n\
                  peer_listen = {peer_address:?}\n\
                  runtime_threads = 1\n\
                  {tls_section}{peer_tls_section}",

@@ -147,11 +147,11 @@ impl Claims {
     }
 
     /// Handles a new stream. Renews all claims immediately, because a node pushes only events of
-    /// claims that it has seen on the same stream. `request_memory`: how long the cluster remembers
+    /// claims that it has seen on the same stream. `request_id_retention`: how long the cluster remembers
     /// ended request ids.
-    pub fn on_stream_opened(&mut self, request_memory: Duration, now: Reading) {
+    pub fn on_stream_opened(&mut self, request_id_retention: Duration, now: Reading) {
         self.advance_to(&now);
-        self.settings.request_memory = request_memory;
+        self.settings.request_id_retention = request_id_retention;
         self.heard_at = self.at;
         self.timeouts_in_a_row = 0;
         self.suspect = false;

@@ -46,7 +46,7 @@ const REQUESTS_MAX: usize = 1_024;
 const EVENT_BATCH_MAX: usize = 256;
 /// The assumed time for which the cluster remembers ended request ids, until a node reports the
 /// actual time.
-const REQUEST_MEMORY_DEFAULT: Duration = Duration::from_secs(60);
+const REQUEST_ID_RETENTION_DEFAULT: Duration = Duration::from_secs(60);
 /// How long the task sleeps when it has no claims.
 const IDLE: Duration = Duration::from_secs(3_600);
 /// Maximum number of old streams. The oldest are kept, because a slow cluster responds on them
@@ -159,7 +159,7 @@ impl Session {
         let started = config.clock.read();
         let settings = Settings {
             request_timeout: config.request_timeout,
-            request_memory: REQUEST_MEMORY_DEFAULT,
+            request_id_retention: REQUEST_ID_RETENTION_DEFAULT,
         };
         Self {
             claims: Claims::new(settings, Arc::clone(&config.random), started),
@@ -493,7 +493,7 @@ impl Session {
             }
             self.old_streams.push((old, self.claims.on_stream_switched(now)));
         }
-        self.claims.on_stream_opened(welcome.request_memory, now);
+        self.claims.on_stream_opened(welcome.request_id_retention, now);
     }
 
     fn stream_failed(&mut self, fault: &Fault, now: Reading) {

@@ -36,7 +36,7 @@ pub(crate) struct Welcome {
     pub(crate) leader_id: Option<NodeId>,
     pub(crate) leader_address: Option<Address>,
     /// How long the cluster remembers the request id of a claim that has ended.
-    pub(crate) request_memory: Duration,
+    pub(crate) request_id_retention: Duration,
     pub(crate) members: Vec<Address>,
 }
 
@@ -149,11 +149,11 @@ pub(crate) fn renewed(raw: pb::RenewResult) -> Result<Result<ClaimAnswer, Proble
 }
 
 fn welcome(raw: pb::SessionWelcome) -> Result<Welcome, BadField> {
-    let no_memory = || BadField::new("request_memory", "nothing", "a duration");
-    let request_memory = raw.request_memory.ok_or_else(no_memory)?;
+    let no_memory = || BadField::new("request_id_retention", "nothing", "a duration");
+    let request_id_retention = raw.request_id_retention.ok_or_else(no_memory)?;
     let address = |text: &String| Address::new("address", text).ok();
     Ok(Welcome {
-        request_memory: std_from_duration("request_memory", &request_memory)?,
+        request_id_retention: std_from_duration("request_id_retention", &request_id_retention)?,
         cluster_id: ClusterId::new(&raw.cluster_id)?,
         node_id: NodeId(raw.node_id),
         leader_id: (raw.leader_id != 0).then_some(NodeId(raw.leader_id)),

@@ -33,7 +33,7 @@ impl Harness {
     fn new() -> Self {
         let settings = Settings {
             request_timeout: Duration::from_secs(10),
-            request_memory: Duration::from_secs(60),
+            request_id_retention: Duration::from_secs(60),
         };
         let mut claims = Claims::new(settings, Arc::new(SequentialRandom::default()), at(0));
         claims.on_stream_opened(Duration::from_secs(60), at(0));

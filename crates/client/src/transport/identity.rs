@@ -186,7 +186,8 @@ impl Identity {
         let fault =
             conflict.unwrap_or_else(|| other_cluster(address, found.as_str(), expected.as_str()));
         if state.is_confirmed && state.logged.replace(fault.clone()).as_ref() != Some(&fault) {
-            let check = if is_endpoint { "the endpoints" } else { "the nodes' `client_address`" };
+            let check =
+                if is_endpoint { "the endpoints" } else { "the nodes' `advertise_client_address`" };
             tracing::error!(
                 "{address} belongs to cluster {found}, but the client keeps using {expected}; \
                  check {check}"

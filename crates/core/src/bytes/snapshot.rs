@@ -171,7 +171,7 @@ fn read_claims(reader: &mut Reader<'_>) -> Result<Claims, DecodeError> {
 fn read_ended_ids(reader: &mut Reader<'_>, settings: &Settings) -> Result<EndedIds, DecodeError> {
     let mut ended_ids = EndedIds::default();
     let length = reader.length("ended ids", EndedId::BYTES_MIN)?;
-    if length as u64 > settings.ended_memory_max {
+    if length as u64 > settings.request_ids_retained_max {
         return Err(bad("number of ended ids", length));
     }
     for _ in 0..length {
@@ -179,7 +179,7 @@ fn read_ended_ids(reader: &mut Reader<'_>, settings: &Settings) -> Result<EndedI
         if ended_ids.end_reason(&id.request).is_some() {
             return Err(DecodeError::BrokenInvariant { name: invariants::I4 });
         }
-        ended_ids.remember(id, settings.ended_memory_max);
+        ended_ids.remember(id, settings.request_ids_retained_max);
     }
     Ok(ended_ids)
 }
@@ -187,7 +187,7 @@ fn read_ended_ids(reader: &mut Reader<'_>, settings: &Settings) -> Result<EndedI
 struct_layout!(
     Settings {
         claims_max, waiters_per_resource_max, claims_per_client_max, waiters_per_client_max,
-        ttl_min, ttl_max, ended_memory_ms, ended_memory_max, stamp_interval_ms, ends_per_entry,
+        ttl_min, ttl_max, request_id_retention_ms, request_ids_retained_max, stamp_interval_ms, ends_per_entry,
         lock_delay_max, claim_bytes_max
     },
     check: check_settings

@@ -20,7 +20,7 @@ use crate::support::script::{
 const CLAIMS_PER_ENTRY: u64 = 500;
 const ENTRIES: u64 = 48;
 /// Smaller than the number of claims that end, so that the table of ended ids fills up.
-const ENDED_MEMORY_MAX: u64 = 10_000;
+const REQUEST_IDS_RETAINED_MAX: u64 = 10_000;
 /// One resource with thousands of readers, one with thousands of slots, and one with thousands of
 /// waiting claims.
 const CROWDED: [&str; 3] = ["file", "pool", "queue"];
@@ -87,7 +87,10 @@ struct ReplicaPair {
 
 impl ReplicaPair {
     fn new() -> Self {
-        let state = LeaseState::new(Settings { ended_memory_max: ENDED_MEMORY_MAX, ..settings() });
+        let state = LeaseState::new(Settings {
+            request_ids_retained_max: REQUEST_IDS_RETAINED_MAX,
+            ..settings()
+        });
         let frozen = (state.freeze(), state.snapshot());
         Self { restored: state.clone(), state, frozen, history: History::default(), steps: 0 }
     }
@@ -190,7 +193,8 @@ fn a_large_state_keeps_its_invariants_and_is_the_same_after_a_restore() {
         if entry % 8 == 0 {
             replicas.check();
             with_ends_left += u32::from(replicas.state.has_overdue_claims());
-            with_full_memory += u32::from(replicas.state.ended_len() as u64 == ENDED_MEMORY_MAX);
+            with_full_memory +=
+                u32::from(replicas.state.ended_len() as u64 == REQUEST_IDS_RETAINED_MAX);
         }
     }
     assert!(with_ends_left > 1 && with_full_memory > 1 && grants > 256);

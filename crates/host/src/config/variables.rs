@@ -32,7 +32,7 @@ pub enum BadVariable {
     /// The client-side CA variable is set, but the port does not authenticate clients.
     #[error(
         "only clients read this variable, so this server would not require client certificates; \
-         set {PREFIX}TLS__CA, or {PREFIX}TLS__CERTIFICATE_NEEDED=false if everybody may connect"
+         set {PREFIX}TLS__CA, or {PREFIX}TLS__REQUIRE_CLIENT_CERTIFICATE=false if everybody may connect"
     )]
     ClientCa,
     /// The value is not text.
@@ -70,7 +70,10 @@ pub(super) fn is_setting<Raw: DeserializeOwned>(name: &str) -> bool {
 /// Whether a config enables TLS without configuring client authentication.
 pub(super) fn lacks_client_ca(config: &Table) -> bool {
     let has = |key| config.get("tls").is_some_and(|tls| tls.get(key).is_some());
-    has("certificate") && !has("ca") && !has("certificate_needed") && !config.contains_key("access")
+    has("certificate")
+        && !has("ca")
+        && !has("require_client_certificate")
+        && !config.contains_key("access")
 }
 
 /// The keys and sections of a config. Uses a dummy deserializer, because serde exposes field names

@@ -1,4 +1,4 @@
-//! The key `prefixes` and the section `[http]` of a daemon's config file.
+//! The key `prefixes` and the section `[metrics]` of a daemon's config file.
 
 use std::cmp::Reverse;
 use std::net::SocketAddr;
@@ -15,10 +15,10 @@ const PREFIXES_MAX: usize = 32;
 /// The label value for resources that match no configured prefix.
 const OTHER: &str = "other";
 
-/// The section `[http]`.
+/// The section `[metrics]`.
 #[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct HttpSection {
+pub struct MetricsSection {
     listen: Option<String>,
     tls: bool,
 }
@@ -26,15 +26,15 @@ pub struct HttpSection {
 /// Where a daemon serves its metrics and probes, and how it groups resources.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MonitorConfig {
-    /// The address of the HTTP port. `None`: there is no such port.
+    /// The address of the metrics port. `None`: there is no such port.
     pub listen: Option<SocketAddr>,
-    /// The TLS certificate of the HTTP port. `None` means plaintext.
+    /// The TLS certificate of the metrics port. `None` means plaintext.
     pub tls: Option<TlsFiles>,
     /// The prefixes by which metrics group resources.
     pub prefixes: Prefixes,
 }
 
-impl HttpSection {
+impl MetricsSection {
     /// Checks the section and the key `prefixes`. `security` belongs to the client port, and
     /// `taken` has the addresses of the daemon's other ports.
     pub fn checked(
@@ -43,13 +43,13 @@ impl HttpSection {
         security: &PortSecurity,
         taken: &[SocketAddr],
     ) -> Result<MonitorConfig, BadField> {
-        let listen = self.listen.map(|text| listen_address("http.listen", &text)).transpose()?;
+        let listen = self.listen.map(|text| listen_address("metrics.listen", &text)).transpose()?;
         if let Some(same) = listen.filter(|it| it.port() != 0 && taken.contains(it)) {
-            return Err(BadField::new("http.listen", same.to_string(), "a separate port"));
+            return Err(BadField::new("metrics.listen", same.to_string(), "a separate port"));
         }
         if self.tls && security.tls.is_none() {
             let allowed = "false, or a certificate in the section [tls]";
-            return Err(BadField::new("http.tls", "true", allowed));
+            return Err(BadField::new("metrics.tls", "true", allowed));
         }
         prefixes.sort_by_key(|prefix| (Reverse(prefix.len()), prefix.clone()));
         prefixes.dedup();
@@ -69,7 +69,7 @@ impl HttpSection {
     }
 }
 
-impl From<&MonitorConfig> for HttpSection {
+impl From<&MonitorConfig> for MetricsSection {
     fn from(monitor: &MonitorConfig) -> Self {
         Self { listen: monitor.listen.map(|it| it.to_string()), tls: monitor.tls.is_some() }
     }

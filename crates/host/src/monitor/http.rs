@@ -1,4 +1,4 @@
-//! The HTTP port: `/metrics`, `/livez` and `/readyz`. It has its own thread, so it answers while
+//! The metrics port: `/metrics`, `/livez` and `/readyz`. It has its own thread, so it answers while
 //! the daemon replays its log, and when a thread of the daemon is stuck.
 
 use std::net::SocketAddr;
@@ -44,7 +44,7 @@ pub(super) fn open(
     let ((stop, stopped), (report, bound)) = (oneshot::channel(), std::sync::mpsc::channel());
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let serve = async move |report: &std::sync::mpsc::Sender<_>| {
-        let (address, connections) = listen_sync("http.listen", address, tls)?;
+        let (address, connections) = listen_sync("metrics.listen", address, tls)?;
         drop(report.send(Ok(address)));
         tokio::select! {
             () = serve_http(connections, handler) => {}

@@ -72,7 +72,7 @@ pub trait Daemon: Send + Sync {
     fn on_tick(&self, _lateness: Duration) {}
 }
 
-/// Why the HTTP port cannot be opened.
+/// Why the metrics port cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum MonitorError {
     /// The address cannot be used.
@@ -89,7 +89,7 @@ pub enum MonitorError {
 /// A port's status, its connection limit (client ports only), and its advertised host.
 type WatchedPort = (Arc<PortStatus>, Option<Limit>, Option<String>);
 
-/// The metrics and the probes of one daemon. Dropping it closes the HTTP port.
+/// The metrics and the probes of one daemon. Dropping it closes the metrics port.
 pub struct Monitor {
     /// The resource groups in metrics.
     pub prefixes: Prefixes,
@@ -107,7 +107,7 @@ pub struct Monitor {
     daemon: OnceLock<Weak<dyn Daemon>>,
     is_stopping: AtomicBool,
     last_backup_ms: AtomicU64,
-    /// Ends the thread of the HTTP port when it is dropped.
+    /// Ends the thread of the metrics port when it is dropped.
     http: OnceLock<oneshot::Sender<()>>,
 }
 
@@ -138,7 +138,7 @@ impl Monitor {
         })
     }
 
-    /// Opens the HTTP port if one is configured, and begins to watch the free space of `data_dir`.
+    /// Opens the metrics port if one is configured, and begins to watch the free space of `data_dir`.
     /// The disk is polled on a separate thread, because a disk that hangs must not delay a probe.
     pub fn start(
         self: &Arc<Self>,

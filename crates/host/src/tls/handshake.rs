@@ -89,7 +89,9 @@ fn allowed_principal(session: &ServerConnection, server: &TlsServer) -> io::Resu
     if let Some(allowed) = &server.allowed
         && !allowed.iter().any(|pattern| pattern.matches(&principal))
     {
-        return Err(io::Error::other(format!("{principal} is not in this port's `allowed` list")));
+        return Err(io::Error::other(format!(
+            "{principal} is not in this port's `allowed_principals` list"
+        )));
     }
     certificate.inspect(|certificate| server.expiring.note(&principal, certificate));
     Ok(principal)

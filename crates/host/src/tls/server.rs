@@ -28,17 +28,17 @@ pub struct TlsServer {
 impl TlsServer {
     /// Reads the files.
     ///
-    /// * `certificate_needed`: whether a client must present a certificate, if there is a CA.
+    /// * `require_client_certificate`: whether a client must present a certificate, if there is a CA.
     /// * `allowed`: who may connect. `None`: everybody whose certificate is valid.
     /// * `plain_text`: whether connections without TLS are accepted as well. They pass without
     ///   a certificate, so `allowed` does not apply to them.
     pub fn load(
         files: &TlsFiles,
-        certificate_needed: bool,
+        require_client_certificate: bool,
         allowed: Option<Vec<Pattern>>,
         plain_text: bool,
     ) -> Result<Self, LoadError> {
-        let server = Self::for_protocols(files, certificate_needed, &[HTTP2, HTTP1])?;
+        let server = Self::for_protocols(files, require_client_certificate, &[HTTP2, HTTP1])?;
         Ok(Self { allowed: allowed.map(Into::into), plain_text, ..server })
     }
 
@@ -72,7 +72,7 @@ impl TlsServer {
 
     fn for_protocols(
         files: &TlsFiles,
-        certificate_needed: bool,
+        require_client_certificate: bool,
         protocols: &'static [&[u8]],
     ) -> Result<Self, LoadError> {
         let config = load_tls(files, move |pair, ca| {
@@ -85,7 +85,7 @@ impl TlsServer {
                 Some(roots) => {
                     let check =
                         WebPkiClientVerifier::builder_with_provider(roots.into(), tls_provider());
-                    let check = match certificate_needed {
+                    let check = match require_client_certificate {
                         true => check,
                         false => check.allow_unauthenticated(),
                     };

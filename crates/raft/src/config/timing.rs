@@ -53,7 +53,7 @@ pub struct Timing {
     pub transfer_leadership: Duration,
     /// How long a member must be unreachable before the leader replaces it by a node on an empty
     /// disk that has the same name and address. Zero disables this.
-    pub replace_emptied: Duration,
+    pub replace_emptied_after: Duration,
 }
 
 /// The maximum time that the proposer and observer tasks sleep while they are idle.
@@ -76,7 +76,7 @@ impl Timing {
             proposal_deadline: (election_max * 6).max(Duration::from_secs(2)),
             barrier_deadline: election_max * 3,
             transfer_leadership: election_max * 3,
-            replace_emptied: Duration::ZERO,
+            replace_emptied_after: Duration::ZERO,
         }
     }
 

@@ -14,7 +14,7 @@ use crate::config::Member;
 impl<RT: AsyncRuntime> Members<RT> {
     /// Takes the next step of an automatic replacement, if this node is the leader.
     pub(super) async fn replace_emptied(&self) {
-        let timeout = self.replica.timing.replace_emptied;
+        let timeout = self.replica.timing.replace_emptied_after;
         let Some(metrics) = self.as_leader().ok().filter(|_| !timeout.is_zero()) else { return };
         let members = metrics.membership_config.membership();
         let voters: BTreeSet<_> = members.voter_ids().collect();

@@ -71,7 +71,7 @@ impl<RT: AsyncRuntime> Compactor<RT> {
             // Also limit the retained entries by size, because clients control how large they are.
             let by_size =
                 replica.log.purge_index_for(LOG_BYTES_KEPT.value as u64).min(Some(applied));
-            return by_size.max(applied.checked_sub(self.policy.keep));
+            return by_size.max(applied.checked_sub(self.policy.keep_entries));
         }
         if self.checked.0.elapsed() < PURGE_AGE {
             return None;

@@ -74,7 +74,7 @@ impl<RT: AsyncRuntime> Handler<RT> {
     /// Whether the call is an anonymous identity query, and this node may reveal its disk id.
     /// Anyone who knows that id can add the node to a cluster.
     fn may_reveal_identity(&self, call: &pb::Call) -> bool {
-        let may_replace = !self.replica.timing.replace_emptied.is_zero();
+        let may_replace = !self.replica.timing.replace_emptied_after.is_zero();
         may_replace && *call == pb::Call::default() && self.replica.peers.auth.cluster().is_none()
     }
 

@@ -295,7 +295,7 @@ fn library_config(config: &NodeConfig) -> Result<Config, openraft::ConfigError> 
     let NodeConfig { timing, snapshots, .. } = config;
     let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let Timing { heartbeat, election_max, rpc_timeout, .. } = timing;
-    let SnapshotPolicy { entries, keep, .. } = snapshots;
+    let SnapshotPolicy { entries, keep_entries: keep, .. } = snapshots;
     let library = Config {
         cluster_name: config.cluster_name.to_string(),
         heartbeat_interval: ms(*heartbeat),

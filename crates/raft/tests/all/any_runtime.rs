@@ -309,7 +309,7 @@ fn leadership_is_transferred_to_the_follower_with_the_longest_log() {
 fn a_purged_log_without_its_snapshot_is_not_read_offline() {
     SimRuntime::with_seed(1).block_on(async {
         let mut options = Options::default();
-        options.snapshots.keep = 0;
+        options.snapshots.keep_entries = 0;
         let mut sim = SimCluster::start_with(1, options).await;
         let [leader, ..] = sim.settle().await;
         sim.nodes[&leader].take_snapshot().await;

@@ -53,7 +53,7 @@ async fn election_forwarding_reads_and_failover_work_over_grpc() {
 
 #[tokio::test]
 async fn a_multi_chunk_snapshot_is_transferred_over_grpc() {
-    let snapshots = SnapshotPolicy { entries: 20, keep: 2, ..SnapshotPolicy::default() };
+    let snapshots = SnapshotPolicy { entries: 20, keep_entries: 2, ..SnapshotPolicy::default() };
     let limits = Limits { snapshot_chunk_bytes: 1024, ..Limits::default() };
     let options = Options { snapshots, limits, ..Options::default() };
     let mut cluster = Loopback::start(options).await;

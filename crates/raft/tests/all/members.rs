@@ -245,7 +245,7 @@ async fn a_member_rejoins_after_moving_to_another_host() {
 #[test]
 fn the_leader_replaces_a_wiped_member_only_after_the_timeout() {
     const TIMEOUT: Duration = Duration::from_secs(6);
-    let timing = Timing { replace_emptied: TIMEOUT, ..Timing::quick() };
+    let timing = Timing { replace_emptied_after: TIMEOUT, ..Timing::quick() };
     let options = Options { timing, ..Options::default() };
     SimRuntime::with_seed(1).block_on(async {
         let mut sim = SimCluster::start_with(1, options.clone()).await;
@@ -316,7 +316,7 @@ async fn a_second_initialisation_is_refused_and_committed_grants_survive() {
 
 #[tokio::test]
 async fn a_new_member_installs_a_snapshot_from_before_it_joined() {
-    let snapshots = SnapshotPolicy { entries: 20, keep: 2, ..SnapshotPolicy::default() };
+    let snapshots = SnapshotPolicy { entries: 20, keep_entries: 2, ..SnapshotPolicy::default() };
     let mut cluster = Cluster::start(Options { snapshots, ..Options::default() }).await;
     let leader = cluster.leader().await;
     for _ in 0..50 {

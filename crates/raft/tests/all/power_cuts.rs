@@ -33,7 +33,7 @@ async fn assert_still_held(cluster: &Cluster, leases: &[FencingToken], mut revis
 /// Cuts the power of all nodes after each round. Each round writes a different number of entries,
 /// so that the power fails at different points between two snapshots.
 async fn repeat_power_cuts(nodes: u64, rounds: u64) {
-    let snapshots = SnapshotPolicy { entries: 5, keep: 1, ..SnapshotPolicy::default() };
+    let snapshots = SnapshotPolicy { entries: 5, keep_entries: 1, ..SnapshotPolicy::default() };
     let mut cluster = Cluster::start(Options { nodes, snapshots, ..Options::default() }).await;
     let (mut leases, mut revision) = (Vec::new(), 0);
     for round in 0..rounds {

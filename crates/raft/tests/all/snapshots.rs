@@ -19,7 +19,7 @@ use prost::Message;
 use tokio::time::timeout;
 
 fn frequent_snapshots() -> Options {
-    let snapshots = SnapshotPolicy { entries: 20, keep: 2, ..SnapshotPolicy::default() };
+    let snapshots = SnapshotPolicy { entries: 20, keep_entries: 2, ..SnapshotPolicy::default() };
     Options { snapshots, ..Options::default() }
 }
 
@@ -86,7 +86,7 @@ async fn a_leader_does_not_read_its_snapshot_for_a_follower_that_is_down() {
 
 #[tokio::test]
 async fn a_single_node_restarts_after_the_first_entry_of_its_term_was_purged() {
-    let snapshots = SnapshotPolicy { entries: 5, keep: 0, ..SnapshotPolicy::default() };
+    let snapshots = SnapshotPolicy { entries: 5, keep_entries: 0, ..SnapshotPolicy::default() };
     let mut cluster = Cluster::start(Options { nodes: 1, snapshots, ..Options::default() }).await;
     let first = grant(cluster.node(1), "held", 600_000).await;
     append_many_entries(&cluster, 1, 30).await;
@@ -129,7 +129,7 @@ async fn a_cluster_recovers_all_leases_when_it_restarts_from_snapshots() {
 
 #[tokio::test]
 async fn the_byte_limit_triggers_a_snapshot_before_the_entry_limit() {
-    let snapshots = SnapshotPolicy { entries: 1_000_000, bytes: 4_000, keep: 5 };
+    let snapshots = SnapshotPolicy { entries: 1_000_000, bytes: 4_000, keep_entries: 5 };
     let cluster = Cluster::start(Options { nodes: 1, snapshots, ..Options::default() }).await;
     for n in 0..100 {
         ask(cluster.node(1), acquire(&format!("r/{n}"), 600_000)).await;
@@ -140,7 +140,7 @@ async fn the_byte_limit_triggers_a_snapshot_before_the_entry_limit() {
 
 #[tokio::test]
 async fn a_damaged_snapshot_is_reported_and_the_node_does_not_start() {
-    let snapshots = SnapshotPolicy { entries: 5, keep: 0, ..SnapshotPolicy::default() };
+    let snapshots = SnapshotPolicy { entries: 5, keep_entries: 0, ..SnapshotPolicy::default() };
     let mut cluster = Cluster::start(Options { nodes: 1, snapshots, ..Options::default() }).await;
     append_many_entries(&cluster, 1, 30).await;
     until(cluster.node(1), "a snapshot", |status| status.snapshot_index > Some(20)).await;

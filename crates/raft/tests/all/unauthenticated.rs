@@ -197,8 +197,8 @@ async fn an_attacker_cannot_prevent_initialisation() {
 
 #[tokio::test]
 async fn a_node_reveals_its_identity_only_if_configured_and_never_reveals_the_secret() {
-    for replace_emptied in [Duration::ZERO, Duration::from_secs(60)] {
-        let timing = Timing { replace_emptied, ..Timing::quick() };
+    for replace_emptied_after in [Duration::ZERO, Duration::from_secs(60)] {
+        let timing = Timing { replace_emptied_after, ..Timing::quick() };
         let (mut cluster, listeners) =
             Loopback::prepare(Options { timing, ..Options::default() }).await;
         for (id, listener) in listeners {
@@ -215,13 +215,13 @@ async fn a_node_reveals_its_identity_only_if_configured_and_never_reveals_the_se
         attacker.link(1).call(call, introduce, WITHIN).await.expect("it knows the disk");
         match ask().await {
             Ok(answer) => {
-                assert!(!replace_emptied.is_zero());
+                assert!(!replace_emptied_after.is_zero());
                 assert_eq!(cluster.node(1).identity().secret(), None);
                 let read = rpc::ReadIndex(pb::ReadIndexRequest {});
                 assert!(attacker.link(1).call(pb::Call::default(), read, WITHIN).await.is_err());
                 assert_eq!(answer.reply.node.expect("itself").name, "node-1");
             }
-            Err(refused) => assert!(replace_emptied.is_zero(), "{refused}"),
+            Err(refused) => assert!(replace_emptied_after.is_zero(), "{refused}"),
         }
         cluster.init().await;
         cluster.leader().await;

@@ -33,21 +33,25 @@ impl TryFrom<RawConfig> for Config {
         raw.timing.check()?;
         raw.limits.check().map_err(|bad| bad.inside("limits"))?;
         check_files(raw.access.as_deref(), raw.grant_keys.as_deref())?;
-        let client_address = raw.client_address.as_deref();
+        let advertise_client_address = raw.advertise_client_address.as_deref();
         let tls = raw.tls.checked(client_listen).map_err(|bad| bad.inside("tls"))?;
         Ok(Self {
             cluster_name: Name::new("cluster_name", &cluster_name)?,
             name: Name::new("name", &raw.name.unwrap_or_else(host_name))?,
             data_dir: data_directory(data_dir)?,
-            client_address: advertised_address("client_address", client_address, client_listen)?,
-            peer_address: advertised_address(
-                "peer_address",
-                raw.peer_address.as_deref(),
+            advertise_client_address: advertised_address(
+                "advertise_client_address",
+                advertise_client_address,
+                client_listen,
+            )?,
+            advertise_peer_address: advertised_address(
+                "advertise_peer_address",
+                raw.advertise_peer_address.as_deref(),
                 peer_listen,
             )?,
             access: raw.access,
             grant_keys: raw.grant_keys,
-            monitor: raw.http.checked(raw.prefixes, &tls, &[client_listen, peer_listen])?,
+            monitor: raw.metrics.checked(raw.prefixes, &tls, &[client_listen, peer_listen])?,
             tls,
             peer_tls: raw.peer_tls.checked(peer_listen).map_err(|bad| bad.inside("peer_tls"))?,
             client_listen,
@@ -74,7 +78,7 @@ fn listen(field: &'static str, text: &str) -> Result<SocketAddr, BadField> {
 fn checked_snapshots(policy: SnapshotPolicy) -> Result<SnapshotPolicy, BadField> {
     within("entries", policy.entries, 1, 1_000_000_000)?;
     within("bytes", policy.bytes, 1 << 16, 1 << 40)?;
-    within("keep", policy.keep, 0, policy.entries)?;
+    within("keep_entries", policy.keep_entries, 0, policy.entries)?;
     Ok(policy)
 }
 
@@ -103,8 +107,14 @@ pub(super) fn checked_cluster(raw: &RawCluster, base: &Settings) -> Result<Setti
         ttl_max: ttl("ttl_max", raw.ttl_max, base.ttl_max)?,
         lock_delay_max: LockDelay::from_ms(lock_delay_max)
             .map_err(|bad| BadField { field: "lock_delay_max".into(), ..bad })?,
-        ended_memory_ms: ms("ended_memory", raw.ended_memory, base.ended_memory_ms)?,
-        ended_memory_max: raw.ended_memory_max.unwrap_or(base.ended_memory_max),
+        request_id_retention_ms: ms(
+            "request_id_retention",
+            raw.request_id_retention,
+            base.request_id_retention_ms,
+        )?,
+        request_ids_retained_max: raw
+            .request_ids_retained_max
+            .unwrap_or(base.request_ids_retained_max),
         stamp_interval_ms: match ttl_min == base.ttl_min {
             true => base.stamp_interval_ms,
             false => {
@@ -117,8 +127,8 @@ pub(super) fn checked_cluster(raw: &RawCluster, base: &Settings) -> Result<Setti
     Ok(settings)
 }
 
-/// Renames a field to its config key: `ended_memory` instead of the state machine's
-/// `ended_memory_ms`.
+/// Renames a field to its config key: `request_id_retention` instead of the state machine's
+/// `request_id_retention_ms`.
 pub(super) fn with_config_key(bad: BadField) -> BadField {
     match bad.field.strip_suffix("_ms") {
         None => bad,
@@ -141,7 +151,7 @@ impl TimingSection {
     /// All durations of the consensus node, derived from the heartbeat and the election times.
     pub(crate) fn to_raft_timing(&self) -> Timing {
         let timing = Timing::new(self.heartbeat, self.election_min, self.election_max);
-        Timing { replace_emptied: self.replace_emptied, ..timing }
+        Timing { replace_emptied_after: self.replace_emptied_after, ..timing }
     }
 
     fn check(&self) -> Result<(), BadField> {
@@ -154,10 +164,12 @@ impl TimingSection {
         }
         self.to_raft_timing().check()?;
         let (least, year) = (Duration::from_secs(1), Duration::from_secs(365 * 24 * 3_600));
-        if !self.replace_emptied.is_zero() && !(least..=year).contains(&self.replace_emptied) {
-            let got = format!("{:?}", self.replace_emptied);
+        if !self.replace_emptied_after.is_zero()
+            && !(least..=year).contains(&self.replace_emptied_after)
+        {
+            let got = format!("{:?}", self.replace_emptied_after);
             let allowed = "1s to 365days, or 0s for never";
-            return Err(BadField::new("timing.replace_emptied", got, allowed));
+            return Err(BadField::new("timing.replace_emptied_after", got, allowed));
         }
         Ok(())
     }

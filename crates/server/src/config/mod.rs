@@ -43,9 +43,9 @@ pub struct Config {
     /// The address that other nodes connect to.
     pub peer_listen: SocketAddr,
     /// The address at which clients reach this node. By default, `client_listen`.
-    pub client_address: Address,
+    pub advertise_client_address: Address,
     /// The address at which the other members reach this node. By default, `peer_listen`.
-    pub peer_address: Address,
+    pub advertise_peer_address: Address,
     /// Number of threads that serve clients: 1 to 64. All other tasks run on the runtime in which
     /// [`crate::serve()`] is called.
     pub runtime_threads: usize,
@@ -57,7 +57,7 @@ pub struct Config {
     pub tls: PortSecurity,
     /// TLS settings of the peer port and of outgoing peer connections.
     pub peer_tls: PortSecurity,
-    /// The HTTP port, and the resource groups in metrics and in the history.
+    /// The metrics port, and the resource groups in metrics and in the history.
     pub monitor: MonitorConfig,
     /// Timeouts and intervals.
     pub timing: TimingSection,

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use leasehold_core::Settings;
-use leasehold_host::{HttpSection, LogSection, TlsSection};
+use leasehold_host::{LogSection, MetricsSection, TlsSection};
 use leasehold_limits::NodeLimits;
 use leasehold_raft::{SnapshotPolicy, Timing};
 use leasehold_types::LeaseTtl;
@@ -20,13 +20,13 @@ pub(super) struct RawConfig {
     pub(super) data_dir: Option<PathBuf>,
     pub(super) client_listen: Option<String>,
     pub(super) peer_listen: Option<String>,
-    pub(super) client_address: Option<String>,
-    pub(super) peer_address: Option<String>,
+    pub(super) advertise_client_address: Option<String>,
+    pub(super) advertise_peer_address: Option<String>,
     pub(super) runtime_threads: Option<usize>,
     pub(super) access: Option<PathBuf>,
     pub(super) grant_keys: Option<PathBuf>,
     pub(super) prefixes: Vec<String>,
-    pub(super) http: HttpSection,
+    pub(super) metrics: MetricsSection,
     pub(super) tls: TlsSection,
     pub(super) peer_tls: TlsSection,
     pub(super) timing: TimingSection,
@@ -45,13 +45,13 @@ impl From<&Config> for RawConfig {
             data_dir: Some(config.data_dir.clone()),
             client_listen: Some(config.client_listen.to_string()),
             peer_listen: Some(config.peer_listen.to_string()),
-            client_address: Some(config.client_address.to_string()),
-            peer_address: Some(config.peer_address.to_string()),
+            advertise_client_address: Some(config.advertise_client_address.to_string()),
+            advertise_peer_address: Some(config.advertise_peer_address.to_string()),
             runtime_threads: Some(config.runtime_threads),
             access: config.access.clone(),
             grant_keys: config.grant_keys.clone(),
             prefixes: config.monitor.prefixes.to_vec(),
-            http: (&config.monitor).into(),
+            metrics: (&config.monitor).into(),
             tls: config.tls.section(config.client_listen),
             peer_tls: config.peer_tls.section(config.peer_listen),
             timing: config.timing.clone(),
@@ -93,7 +93,7 @@ pub struct TimingSection {
     /// How long a member must be unreachable before the leader replaces it by a node on an empty
     /// disk that has the same name and address: 1 s to 365 days. Zero disables the replacement.
     #[serde(with = "humantime_serde")]
-    pub replace_emptied: Duration,
+    pub replace_emptied_after: Duration,
 }
 
 impl Default for TimingSection {
@@ -105,7 +105,7 @@ impl Default for TimingSection {
             election_max,
             client_keepalive: Duration::from_secs(5),
             watch_progress: Duration::from_secs(5),
-            replace_emptied: Duration::ZERO,
+            replace_emptied_after: Duration::ZERO,
         }
     }
 }
@@ -126,8 +126,8 @@ pub(super) struct RawCluster {
     #[serde(with = "humantime_serde")]
     pub(super) lock_delay_max: Option<Duration>,
     #[serde(with = "humantime_serde")]
-    pub(super) ended_memory: Option<Duration>,
-    pub(super) ended_memory_max: Option<u64>,
+    pub(super) request_id_retention: Option<Duration>,
+    pub(super) request_ids_retained_max: Option<u64>,
 }
 
 impl From<&Settings> for RawCluster {
@@ -141,8 +141,8 @@ impl From<&Settings> for RawCluster {
             ttl_min: Some(LeaseTtl::as_duration(settings.ttl_min)),
             ttl_max: Some(LeaseTtl::as_duration(settings.ttl_max)),
             lock_delay_max: Some(Duration::from_millis(settings.lock_delay_max.as_ms())),
-            ended_memory: Some(Duration::from_millis(settings.ended_memory_ms)),
-            ended_memory_max: Some(settings.ended_memory_max),
+            request_id_retention: Some(Duration::from_millis(settings.request_id_retention_ms)),
+            request_ids_retained_max: Some(settings.request_ids_retained_max),
         }
     }
 }

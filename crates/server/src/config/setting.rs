@@ -101,13 +101,13 @@ mod tests {
             (
                 "ttl",
                 "2s",
-                "one of claim_bytes_max, claims_max, claims_per_client_max, ended_memory, ",
+                "one of claim_bytes_max, claims_max, claims_per_client_max, request_id_retention, ",
             ),
             ("claims_max", "many", "a whole number"),
             ("claims_max", "0", "1 to 100000000"),
             ("ttl_min", "2", "a duration, for instance 2s"),
             ("ttl_min", "2days", "1 ms to 24 h"),
-            ("ended_memory", "10s", "at least 60000 ms"),
+            ("request_id_retention", "10s", "at least 60000 ms"),
         ] {
             let refused = set(name, value).expect_err(name);
             assert!(refused.contains(says), "{name} = {value}: {refused}");

@@ -2,7 +2,7 @@
 
 use leasehold_clock::{Clock, Reading};
 use leasehold_disk::{DiskId, MachineDisk};
-use leasehold_host::{DaemonKind, HttpSection};
+use leasehold_host::{DaemonKind, MetricsSection};
 use leasehold_types::{Address, EventDetails, Holder, Name, ResourceName};
 
 use super::*;
@@ -87,7 +87,7 @@ async fn check(history: &History, booted: u64) {
 async fn a_query_is_complete_for_the_time_it_covers_even_after_a_clock_step_and_a_restart() {
     let clock = Arc::new(ManualClock(Mutex::new((1_000_000, 0))));
     let prefixes = vec!["a/".into(), "a/b/".into()];
-    let config = HttpSection::default().checked(prefixes, &Default::default(), &[]).unwrap();
+    let config = MetricsSection::default().checked(prefixes, &Default::default(), &[]).unwrap();
     let monitor = Monitor::new(DaemonKind::Node, config.prefixes, clock.clone());
     let history = History::new(monitor.clone(), 3_600);
     let (disk_id, name) = (DiskId([1; 16]), Name::new("name", "n").unwrap());

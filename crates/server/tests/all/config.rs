@@ -46,7 +46,7 @@ fn the_example_config_matches_the_defaults() {
 fn the_example_lists_every_key_and_fixed_limits_are_not_configurable() {
     let example = example();
     let shape = format!("{:#?}", Config::parse(&example).expect("a valid config"));
-    let spelled_otherwise = ["ended_memory_ms", "monitor", "written_settings"];
+    let spelled_otherwise = ["request_id_retention_ms", "monitor", "written_settings"];
     let fixed = ["stamp_interval_ms", "ends_per_entry", "client_keepalive", "watch_progress"];
     for line in shape.lines() {
         let Some((key, _)) = line.trim().split_once(':') else { continue };
@@ -140,26 +140,38 @@ fn an_out_of_range_error_includes_the_key() {
         ("peer_listen = \"127.0.0.1:7200\"", "peer_listen = \"127.0.0.1:0\"", "peer_listen"),
         ("runtime_threads = 1", "runtime_threads = 0", "runtime_threads"),
         (
-            "client_address = \"127.0.0.1:7100\"",
-            "client_address = \"127.0.0.1:99999\"",
-            "client_address",
+            "advertise_client_address = \"127.0.0.1:7100\"",
+            "advertise_client_address = \"127.0.0.1:99999\"",
+            "advertise_client_address",
         ),
-        ("peer_address = \"127.0.0.1:7200\"", "peer_address = \"http://a:1\"", "peer_address"),
+        (
+            "advertise_peer_address = \"127.0.0.1:7200\"",
+            "advertise_peer_address = \"http://a:1\"",
+            "advertise_peer_address",
+        ),
         ("heartbeat = \"50ms\"", "heartbeat = \"51ms\"", "timing.heartbeat"),
         ("election_min = \"150ms\"", "election_min = \"300ms\"", "timing.election_min"),
         ("election_min = \"150ms\"", "election_min = \"0s\"", "timing.election_min"),
         ("election_max = \"300ms\"", "election_max = \"2min\"", "timing.election_max"),
-        ("replace_emptied = \"0s\"", "replace_emptied = \"999ms\"", "timing.replace_emptied"),
+        (
+            "replace_emptied_after = \"0s\"",
+            "replace_emptied_after = \"999ms\"",
+            "timing.replace_emptied_after",
+        ),
         ("connections_max = 10000", "connections_max = 0", "limits.connections_max"),
         ("entries = 10000", "entries = 0", "snapshots.entries"),
-        ("entries = 10000", "entries = 999", "snapshots.keep"),
-        ("keep = 1000", "keep = 10001", "snapshots.keep"),
+        ("entries = 10000", "entries = 999", "snapshots.keep_entries"),
+        ("keep_entries = 1000", "keep_entries = 10001", "snapshots.keep_entries"),
         ("ttl_min = \"1s\"", "ttl_min = \"0s\"", "cluster.ttl_min"),
         ("ttl_min = \"1s\"", "ttl_min = \"100us\"", "cluster.ttl_min"),
         ("ttl_min = \"1s\"", "ttl_min = \"25h\"", "cluster.ttl_min"),
         ("ttl_max = \"1day\"", "ttl_max = \"500ms\"", "cluster.ttl_min"),
         ("ttl_max = \"1day\"", "ttl_max = \"2days\"", "cluster.ttl_max"),
-        ("ended_memory = \"1m\"", "ended_memory = \"10ms\"", "cluster.ended_memory"),
+        (
+            "request_id_retention = \"1m\"",
+            "request_id_retention = \"10ms\"",
+            "cluster.request_id_retention",
+        ),
         ("lock_delay_max = \"1h\"", "lock_delay_max = \"2days\"", "cluster.lock_delay_max"),
         ("claims_max = 2000000", "claims_max = 0", "cluster.claims_max"),
         ("filter = \"info,openraft=error,openraft::raft=off\"", "filter = \" \"", "log.filter"),
@@ -191,7 +203,10 @@ fn a_missing_file_error_includes_the_path() {
 fn a_config_error_includes_the_file_path() {
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("leasehold.toml");
-    for text in ["no_such_key = 1".to_owned(), example().replace("keep = 1000", "keep = 10001")] {
+    for text in [
+        "no_such_key = 1".to_owned(),
+        example().replace("keep_entries = 1000", "keep_entries = 10001"),
+    ] {
         std::fs::write(&file, text).expect("written");
         let error = Config::load(&ConfigSources::file(&file)).expect_err("not a good config");
         assert_eq!(error.to_string(), file.display().to_string());
@@ -208,7 +223,9 @@ fn with_variables(variables: &[(&str, &str)]) -> Result<Config, ConfigError> {
 
 #[test]
 fn environment_variables_can_set_every_config_key() {
-    let changed = example().replace("keep = 1000", "keep = 9").replace("= []", "= ['a/', 'b,']");
+    let changed = example()
+        .replace("keep_entries = 1000", "keep_entries = 9")
+        .replace("= []", "= ['a/', 'b,']");
     let config = Config::parse(&changed).expect("a valid config");
     let printed: toml::Table = config.to_toml().parse().expect("TOML");
     let mut sources = ConfigSources::default();
@@ -266,7 +283,7 @@ fn an_invalid_environment_variable_is_reported_with_the_allowed_values() {
         ("LEASEHOLD__TIMING__HEARTBEAT", "1s", "5ms to 50ms"),
         ("LEASEHOLD__RUNTIME_THREADS", "s3cret", "a whole number"),
         ("LEASEHOLD__RUNTIME_THREADS", "0", "1 to 64"),
-        ("LEASEHOLD__HTTP__TLS", "yes", "true or false"),
+        ("LEASEHOLD__METRICS__TLS", "yes", "true or false"),
         ("LEASEHOLD__PREFIXES", "['s3cret", "a list"),
         ("LEASEHOLD__DATA_DIR", "", "a directory"),
     ] {
@@ -283,7 +300,7 @@ fn a_node_advertises_its_listen_address_or_its_hostname() {
         let short = SHORT.replace("127.0.0.1:7100", listen);
         Config::parse(&format!("{short}\n[tls]\nplain_text = true\n"))
             .expect("a valid config")
-            .client_address
+            .advertise_client_address
     };
     assert_eq!(config("10.0.0.7:7100").as_str(), "10.0.0.7:7100");
     assert!(config("0.0.0.0:7100").as_str().ends_with(":7100"));

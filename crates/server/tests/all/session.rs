@@ -116,13 +116,13 @@ async fn the_welcome_message_includes_the_leader_and_the_request_id_retention() 
     assert_eq!((welcome.node_id, welcome.leader_id), (status.node_id, status.node_id));
     let members = status.members;
     assert_eq!(welcome.leader_address, members[0].client_address);
-    assert_eq!(std(welcome.request_memory), Duration::from_secs(7));
+    assert_eq!(std(welcome.request_id_retention), Duration::from_secs(7));
     assert_eq!(welcome.member_addresses, [welcome.leader_address]);
 
-    let set = ConfigureRequest { setting: "ended_memory".into(), value: "9s".into() };
+    let set = ConfigureRequest { setting: "request_id_retention".into(), value: "9s".into() };
     AdminServiceClient::new(cluster.channel(0)).configure(set).await.expect("changed");
     let (_session, welcome) = Session::open(&mut cluster.lease(0)).await;
-    assert_eq!(std(welcome.request_memory), Duration::from_secs(9));
+    assert_eq!(std(welcome.request_id_retention), Duration::from_secs(9));
 }
 
 #[tokio::test]
@@ -707,7 +707,8 @@ async fn each_stream_type_has_a_per_client_limit() {
 
 #[tokio::test]
 async fn all_requests_are_rate_limited_except_renew_release_and_cancel() {
-    let cluster = Cluster::start_with(1, |limits| limits.requests_per_client_max = 1).await;
+    let cluster =
+        Cluster::start_with(1, |limits| limits.requests_per_second_per_client_max = 1).await;
     let mut client = cluster.lease(0);
     let (mut session, _) = Session::open(&mut client).await;
     let request_id = acquire("r").request_id;

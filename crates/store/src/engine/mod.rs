@@ -129,7 +129,7 @@ pub struct PostgresConfig {
     #[serde(serialize_with = "redact")]
     pub(crate) url: Option<String>,
     /// Whether to accept writes without a synchronous standby.
-    pub(crate) single: bool,
+    pub(crate) allow_unreplicated: bool,
     /// The CA of the server's certificate.
     pub(crate) ca: Option<PathBuf>,
 }
@@ -141,6 +141,10 @@ fn redact<S: serde::Serializer>(_: &Option<String>, serializer: S) -> Result<S::
 /// Omits the URL, because it can contain a password.
 impl Debug for PostgresConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "PostgresConfig {{ single: {}, ca: {:?}, .. }}", self.single, self.ca)
+        write!(
+            f,
+            "PostgresConfig {{ allow_unreplicated: {}, ca: {:?}, .. }}",
+            self.allow_unreplicated, self.ca
+        )
     }
 }

@@ -121,7 +121,7 @@ mod postgres {
     fn database() -> PostgresConfig {
         let url = std::env::var("LEASEHOLD_TEST_POSTGRES")
             .expect("LEASEHOLD_TEST_POSTGRES is the URL of a database for tests");
-        PostgresConfig { url: Some(url), single: true, ca: None }
+        PostgresConfig { url: Some(url), allow_unreplicated: true, ca: None }
     }
 
     async fn empty(database: &PostgresConfig) {

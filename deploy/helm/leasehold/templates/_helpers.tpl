@@ -156,5 +156,5 @@ volumeClaimTemplates:
 
 {{/* "true" if the web UI needs a certificate of its own. It may then listen only on loopback. */}}
 {{- define "leasehold.uiIsPrivate" -}}
-{{ if and .Values.tls.serverSecret (dig "tls" "certificate_needed" true .Values.nodes.settings) }}true{{ end }}
+{{ if and .Values.tls.serverSecret (dig "tls" "require_client_certificate" true .Values.nodes.settings) }}true{{ end }}
 {{- end }}

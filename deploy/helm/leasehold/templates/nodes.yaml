@@ -4,9 +4,9 @@ name: $(POD)
 data_dir: /data
 client_listen: 0.0.0.0:7100
 peer_listen: 0.0.0.0:7200
-client_address: {{ $host }}:7100
-peer_address: {{ $host }}:7200
-http: {listen: "0.0.0.0:7400", tls: false}
+advertise_client_address: {{ $host }}:7100
+advertise_peer_address: {{ $host }}:7200
+metrics: {listen: "0.0.0.0:7400", tls: false}
 peer_tls: {{ include "leasehold.tls" (list "peer" .Values.tls.peerSecret) }}
 {{ include "leasehold.security" . }}
 {{- end }}
@@ -24,7 +24,7 @@ Istio reads the port's appProtocol, or its name.
 {{- $defaults := dict "cluster_name" $name }}
 {{- /* Without TLS between the nodes, any program at a dead member's address could become a member. */}}
 {{- if and .Values.tls.peerSecret (not (dig "peer_tls" "plain_text" false .Values.nodes.settings)) }}
-  {{- $_ := set $defaults "timing" (dict "replace_emptied" "1m") }}
+  {{- $_ := set $defaults "timing" (dict "replace_emptied_after" "1m") }}
 {{- end }}
 apiVersion: apps/v1
 kind: StatefulSet

@@ -1,6 +1,6 @@
 {{- define "leasehold.storeSettings" -}}
 listen: 0.0.0.0:7300
-http: {listen: "0.0.0.0:7500", tls: false}
+metrics: {listen: "0.0.0.0:7500", tls: false}
 {{- if .Values.store.postgres.urlSecret }}
 engine: postgres
 postgres: {url: $(URL){{ if .Values.store.postgres.caSecret }}, ca: /etc/leasehold/postgres/ca.crt{{ end }}}

@@ -100,7 +100,7 @@ impl Cluster {
             node_config: format!(
                 "grant_keys = {keys:?}\n\
                  [timing]\nheartbeat = \"100ms\"\nelection_min = \"500ms\"\nelection_max = \"1s\"\n\
-                 [snapshots]\nentries = {snapshot_entries}\nkeep = {keep}\n\
+                 [snapshots]\nentries = {snapshot_entries}\nkeep_entries = {keep}\n\
                  [cluster]\n{cluster_settings}\n{tls}"
             ),
             store_config: setup.store_settings.to_owned(),

@@ -323,11 +323,11 @@ fn config(id: u64) -> NodeConfig {
             groups_unsaved_max: 2,
             ..Limits::default()
         },
-        snapshots: SnapshotPolicy { entries: 40, keep: 30, ..SnapshotPolicy::default() },
+        snapshots: SnapshotPolicy { entries: 40, keep_entries: 30, ..SnapshotPolicy::default() },
         execution: Execution::Tasks { sync: Duration::from_micros(200) },
         settings: Settings {
             ttl_min: LeaseTtl::from_ms(1_000).expect("a valid ttl"),
-            ended_memory_ms: 3_600_000,
+            request_id_retention_ms: 3_600_000,
             ..Settings::default()
         },
     }

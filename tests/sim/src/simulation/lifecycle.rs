@@ -192,7 +192,7 @@ fn node_config(plan: &Plan, id: u64, disk_id: DiskId) -> NodeConfig {
         execution: Execution::Tasks { sync: process::SYNC },
         settings: match plan.mutation {
             Some(Mutation::EndedIdsStay) => {
-                Settings { ended_memory_ms: 3_600_000, ..plan.settings.clone() }
+                Settings { request_id_retention_ms: 3_600_000, ..plan.settings.clone() }
             }
             _ => plan.settings.clone(),
         },

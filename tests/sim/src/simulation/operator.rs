@@ -168,7 +168,7 @@ impl World {
         let Some((pid, node)) = asked.cloned() else { return };
         let (number, reporter) = (self.operator.begun, self.reporter.clone());
         let is_replacement = !change.add.is_empty() && !change.remove.is_empty();
-        if is_replacement && !self.plan.timing.replace_emptied.is_zero() {
+        if is_replacement && !self.plan.timing.replace_emptied_after.is_zero() {
             // The leader replaces the node automatically.
             let status = node.status();
             let done = status.role == Role::Leader

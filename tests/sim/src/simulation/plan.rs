@@ -291,7 +291,7 @@ impl Plan {
         let mut operator = random::stream(seed, "changes of members");
         let (replaces, resizes) = (operator.bool(), operator.u8(0..4) == 0 && initial_members == 3);
         let first_fault_delay = if operator.u8(0..4) == 0 { 5 } else { 2_000 };
-        let replace_emptied = match operator.bool() && replaces {
+        let replace_emptied_after = match operator.bool() && replaces {
             true => Duration::from_millis(operator.u64(1_000..8_000)),
             false => Duration::ZERO,
         };
@@ -309,19 +309,19 @@ impl Plan {
             long_names: rng.bool(),
             ttl_ms: (ttl_least, ttl_least + rng.u64(200..3_000)),
             timing: Timing {
-                replace_emptied,
+                replace_emptied_after,
                 ..if rng.bool() { Timing::quick() } else { steady_timing() }
             },
             settings: Settings {
                 ttl_min: LeaseTtl::from_ms(1_000).expect("a valid ttl"),
-                ended_memory_ms: rng.u64(8_000..20_000),
+                request_id_retention_ms: rng.u64(8_000..20_000),
                 stamp_interval_ms: rng.u64(50..=250),
                 ends_per_entry: [1, 1, 2, 1_024][(seed / 3 % 4) as usize],
                 ..Settings::default()
             },
             snapshots: SnapshotPolicy {
                 entries: rng.u64(20..300),
-                keep: rng.u64(0..30),
+                keep_entries: rng.u64(0..30),
                 ..SnapshotPolicy::default()
             },
             limits: Limits {

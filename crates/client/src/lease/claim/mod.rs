@@ -66,7 +66,7 @@ pub struct Settings {
     /// Time limit for a definite response, not counting the wait in the queue.
     pub request_timeout: Duration,
     /// How long the cluster remembers the request id of an ended claim.
-    pub request_memory: Duration,
+    pub request_id_retention: Duration,
 }
 
 /// The inputs of one step of a claim's state machine, and the list for the events that the step
@@ -616,7 +616,7 @@ impl Claim {
     }
 
     fn id_too_old_at(&self, settings: &Settings) -> Option<Duration> {
-        self.first_sent.map(|first| first + settings.request_memory / 2)
+        self.first_sent.map(|first| first + settings.request_id_retention / 2)
     }
 }
 

@@ -288,7 +288,7 @@ impl FakeCluster {
             node_id: node,
             leader_id: shared.leader,
             leader_address: shared.advertised_leader.clone().or(address).unwrap_or_default(),
-            request_memory: Some(duration_from_ms(60_000)),
+            request_id_retention: Some(duration_from_ms(60_000)),
             member_addresses: Vec::new(),
         };
         pb::SessionResponse {

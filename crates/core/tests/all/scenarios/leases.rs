@@ -27,7 +27,7 @@ fn tokens_increase_across_all_resources() {
 
 #[test]
 fn a_token_is_not_reused_even_after_the_state_is_empty() {
-    let later = settings().ended_memory_ms + 20_000;
+    let later = settings().request_id_retention_ms + 20_000;
     let state = check(&[
         (0, &[acquire("ann")], &["ann held #1 for 10000", "-> ann #1 until 10000"]),
         (0, &[release("lock", 1)], &["released", "-> ann released"]),

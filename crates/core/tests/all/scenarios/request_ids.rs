@@ -139,7 +139,7 @@ fn ended_request_ids_are_retained_for_the_configured_time() {
 
 #[test]
 fn the_oldest_ended_request_id_is_evicted_at_the_limit() {
-    let state = LeaseState::new(Settings { ended_memory_max: 2, ..settings() });
+    let state = LeaseState::new(Settings { request_ids_retained_max: 2, ..settings() });
     let state = check_from(
         state,
         &[
@@ -154,7 +154,7 @@ fn the_oldest_ended_request_id_is_evicted_at_the_limit() {
 
 #[test]
 fn a_late_duplicate_acquire_is_still_refused_after_a_flood_of_cancels() {
-    let state = LeaseState::new(Settings { ended_memory_max: 4, ..settings() });
+    let state = LeaseState::new(Settings { request_ids_retained_max: 4, ..settings() });
     let (ann, end) = ([acquire("ann")], release("lock", 1));
     let state = check_from(
         state,
@@ -175,7 +175,7 @@ fn a_late_duplicate_acquire_is_still_refused_after_a_flood_of_cancels() {
 
 #[test]
 fn a_busy_caller_does_not_evict_the_request_ids_of_other_callers() {
-    let mut state = LeaseState::new(Settings { ended_memory_max: 4, ..settings() });
+    let mut state = LeaseState::new(Settings { request_ids_retained_max: 4, ..settings() });
     state.apply(LeaseTime(0), &[acquire("ann"), cancel("ann"), cancel("bob")]);
     for number in 0..100 {
         let busy = format!("x{number}");
@@ -217,7 +217,7 @@ fn a_non_random_request_id_is_accepted() {
 #[test]
 fn a_busy_connection_does_not_evict_the_request_ids_of_other_connections() {
     for connections in [1, 3, 100] {
-        let mut state = LeaseState::new(Settings { ended_memory_max: 8, ..settings() });
+        let mut state = LeaseState::new(Settings { request_ids_retained_max: 8, ..settings() });
         state.apply(LeaseTime(0), &[acquire("ann"), cancel("ann"), cancel("bob")]);
         let flood = (0..100).flat_map(|number| {
             let connection = leasehold_types::ConnectionTag(1 + number % connections);

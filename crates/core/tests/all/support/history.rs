@@ -61,7 +61,7 @@ impl History {
         // This also counts ids that were cancelled before their Acquire arrived, which have no
         // events.
         let settings = self.settings.as_ref().unwrap_or(state.settings());
-        if state.ended_len() as u64 >= settings.ended_memory_max {
+        if state.ended_len() as u64 >= settings.request_ids_retained_max {
             self.was_full = Some(state.now());
         }
         let mut outcomes: Vec<&Outcome> = applied.outcomes.iter().collect();
@@ -185,7 +185,7 @@ impl History {
         let ended = self.ended.iter().rfind(|(request, ..)| *request == event.request);
         let (_, at, settings) =
             ended.expect("I4: an id is granted again only after its claim has ended");
-        let forgotten_by_time = event.at.since_ms(*at) >= settings.ended_memory_ms;
+        let forgotten_by_time = event.at.since_ms(*at) >= settings.request_id_retention_ms;
         let forgotten_by_number = self.was_full >= Some(*at);
         assert!(
             forgotten_by_time || forgotten_by_number,

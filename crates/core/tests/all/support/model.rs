@@ -107,7 +107,7 @@ impl Model {
             return ApplyResult { outcomes: vec![refused; batch.len()], ..ApplyResult::default() };
         }
         self.now = self.now.max(at.0);
-        let (now, memory_ms) = (self.now, self.settings.ended_memory_ms);
+        let (now, memory_ms) = (self.now, self.settings.request_id_retention_ms);
         self.ended.retain(|end| end.at + memory_ms > now);
         for (outcome, command) in outcomes.iter_mut().zip(batch) {
             if let Command::Renew(renew) = command {
@@ -307,7 +307,7 @@ impl Model {
         share: (Caller, bool),
         connection: ConnectionTag,
     ) {
-        if self.ended.len() as u64 == self.settings.ended_memory_max {
+        if self.ended.len() as u64 == self.settings.request_ids_retained_max {
             let size = |share| self.ended.iter().filter(|end| end.share == share).count();
             let cancelled = self.ended.iter().filter(|end| !end.share.1).count();
             let first = |end: &&ModelEnd| end.share.1 == (4 * cancelled <= self.ended.len());
@@ -496,8 +496,8 @@ impl Model {
             Command::Configure(change) => {
                 let (old, new) = (&self.settings, &change.to);
                 let done = change.from == *old
-                    && new.ended_memory_ms >= old.ended_memory_ms
-                    && new.ended_memory_max >= old.ended_memory_max;
+                    && new.request_id_retention_ms >= old.request_id_retention_ms
+                    && new.request_ids_retained_max >= old.request_ids_retained_max;
                 if done {
                     self.settings = new.clone();
                 }

@@ -503,7 +503,7 @@ impl Session {
     /// member, so that the client switches nodes immediately.
     async fn welcome(&mut self, replies: &Replies) -> Result<(), Problem> {
         let Pipeline { node, settings, .. } = &*self.pipeline;
-        let memory_ms = node.query(|state| state.settings().ended_memory_ms).await;
+        let memory_ms = node.query(|state| state.settings().request_id_retention_ms).await;
         let Cluster { leader, members } = self.cluster.borrow_and_update().clone();
         let own = node.own().node_id();
         if !members.is_empty() && members.iter().all(|member| member.node_id() != own) {
@@ -518,7 +518,9 @@ impl Session {
             node_id: own.0,
             leader_id,
             leader_address,
-            request_memory: Some(duration_from_ms(memory_ms.unwrap_or(settings.ended_memory_ms))),
+            request_id_retention: Some(duration_from_ms(
+                memory_ms.unwrap_or(settings.request_id_retention_ms),
+            )),
             member_addresses: members.iter().map(|one| one.client_address.to_string()).collect(),
         };
         replies.push(0, Message::Welcome(Box::new(welcome)))

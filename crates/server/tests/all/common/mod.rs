@@ -129,7 +129,7 @@ impl Cluster {
         if self.nodes.len() == 1 {
             text += "[timing]\nelection_min = \"5s\"\nelection_max = \"6s\"\n";
         }
-        text += "[cluster]\nttl_min = \"2400ms\"\nended_memory = \"7s\"\n";
+        text += "[cluster]\nttl_min = \"2400ms\"\nrequest_id_retention = \"7s\"\n";
         let mut config = Config::parse(&text).expect("a valid config");
         config.cluster.stamp_interval_ms = 100;
         // Clients share a thread with the nodes, so under load they answer pings seconds late.

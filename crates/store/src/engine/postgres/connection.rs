@@ -49,8 +49,8 @@ pub(super) struct Session {
     /// Whether `wait_for_mark` has left a transaction open that holds the lock on a high-water
     /// mark.
     pub(super) holds_mark: AtomicBool,
-    /// The `postgres.single` setting.
-    pub(super) single: bool,
+    /// The `postgres.allow_unreplicated` setting.
+    pub(super) allow_unreplicated: bool,
     /// The server's `synchronous_standby_names` when the session began.
     pub(super) standbys: String,
     /// The timeline of the primary. 0: the server is a standby.
@@ -86,10 +86,10 @@ impl Session {
         }
     }
 
-    /// Whether a commit will wait for a standby, or need not because of `postgres.single`.
+    /// Whether a commit will wait for a standby, or need not because of `postgres.allow_unreplicated`.
     /// `standbys` is the server's `synchronous_standby_names`, which can change at any time.
     pub(super) fn waits_for_standby(&self, standbys: &str) -> bool {
-        self.single || !standbys.trim().is_empty()
+        self.allow_unreplicated || !standbys.trim().is_empty()
     }
 }
 
@@ -212,7 +212,7 @@ statements! {
            select tables, case when $1 then timeline end, pg_current_xact_id()::xid
            from leasehold.location";
     /// Adds the timeline to a valid binding if $1 is true, and removes it otherwise.
-    follow_single: "update leasehold.binding b
+    follow_allow_unreplicated: "update leasehold.binding b
                     set timeline = case when $1 then l.timeline end,
                         written_by = pg_current_xact_id()::xid
                     from leasehold.location l

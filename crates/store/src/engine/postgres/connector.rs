@@ -47,7 +47,7 @@ const VERSION_MIN: i32 = 150_000;
 pub(super) struct Connector {
     servers: Arc<[Config]>,
     tls: Option<Tls>,
-    single: bool,
+    allow_unreplicated: bool,
     pub(super) identity: Arc<Identity>,
     /// For each server, whether it has passed [`supports_prepared_statements`].
     is_checked: Arc<[AtomicBool]>,
@@ -61,8 +61,8 @@ impl Connector {
         }
         let is_checked = servers.iter().map(|_| false.into()).collect();
         let identity = Arc::new(Identity::new(servers.len()));
-        let (servers, single) = (servers.into(), configured.single);
-        Ok(Self { servers, tls, single, identity, is_checked })
+        let (servers, allow_unreplicated) = (servers.into(), configured.allow_unreplicated);
+        Ok(Self { servers, tls, allow_unreplicated, identity, is_checked })
     }
 
     /// Returns `idle` if it can still be used. Otherwise connects to the server that accepts
@@ -184,14 +184,14 @@ impl Connector {
             try_join(client.query_opt(&sql.state, &[]), client.batch_execute("commit")).await?;
         let state = state.ok_or(ConnectError::Tables(None))?;
         self.identity.check(&state)?;
-        let (single, standbys, timeline) =
-            (self.single, state.get("standbys"), number(&state, "timeline"));
+        let (allow_unreplicated, standbys, timeline) =
+            (self.allow_unreplicated, state.get("standbys"), number(&state, "timeline"));
         Ok(Session {
             client,
             sql,
             warnings,
             holds_mark: false.into(),
-            single,
+            allow_unreplicated,
             standbys,
             timeline,
             is_read_only: state.get("is_read_only"),

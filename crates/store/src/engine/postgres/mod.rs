@@ -46,7 +46,8 @@ use error::TransactionError;
 use restore::restore;
 use rows::{WHOLE_PAGE, read_metadata, read_page};
 use transaction::{
-    BACKOFF, StepResult, TRIES_MAX, WAIT_AFTER, busy, follow_single, prune, transact, wait_for_mark,
+    BACKOFF, StepResult, TRIES_MAX, WAIT_AFTER, busy, follow_allow_unreplicated, prune, transact,
+    wait_for_mark,
 };
 
 /// Limit on concurrent reads, separately for those with and without a token. Each read uses its own
@@ -93,7 +94,7 @@ pub(crate) async fn open(
 ) -> Result<Arc<dyn Engine>, AnyError> {
     let connector = Connector::new(config)?;
     let first = connector.connect(None, true).await?;
-    follow_single(&first).await.map_err(Fault::from)?;
+    follow_allow_unreplicated(&first).await.map_err(Fault::from)?;
     let idle = Arc::new(Mutex::new(vec![first]));
     let (queue, jobs) = queue::channel(queue_max, health);
     writer::start(jobs, connector.clone());

@@ -52,7 +52,7 @@ pub(super) async fn restore(
 }
 
 async fn write(session: &Session, step: &RestoreStep, metadata: &Metadata) -> Result<(), Error> {
-    let Session { client, sql, single, .. } = session;
+    let Session { client, sql, allow_unreplicated, .. } = session;
     match step {
         RestoreStep::Begin { discarded, .. } => {
             let limit = Restore::DISCARDED_MAX as i64;
@@ -77,7 +77,7 @@ async fn write(session: &Session, step: &RestoreStep, metadata: &Metadata) -> Re
         }
         RestoreStep::Finish { .. } => {
             client.execute(&sql.raise_floor, &[&signed(metadata.floor.get())]).await?;
-            client.execute(&sql.bind, &[single]).await?;
+            client.execute(&sql.bind, &[allow_unreplicated]).await?;
         }
     }
     let cluster_id = metadata.cluster_id.as_ref().map(ClusterId::as_str);

@@ -276,7 +276,7 @@ pub(super) async fn prune(
 /// Writes the changes that concern the whole store. Returns false if another store has changed the
 /// same field meanwhile.
 async fn write_metadata(
-    Session { client, sql, single, .. }: &Session,
+    Session { client, sql, allow_unreplicated, .. }: &Session,
     Group { base, before, metadata, resets, .. }: &Group<LockedRows>,
     accepted: Option<&Request>,
 ) -> Result<bool, Error> {
@@ -300,7 +300,7 @@ async fn write_metadata(
             if base.is_restored {
                 client.execute(&sql.after_restore, &[]).await?;
             }
-            client.execute(&sql.bind, &[single]).await?;
+            client.execute(&sql.bind, &[allow_unreplicated]).await?;
         }
         Some(Request::LowerFloor(LowerFloor { from, to, .. })) => {
             client.execute(&sql.lower_floors, &[&signed(from.get()), &signed(to.get())]).await?;
@@ -313,13 +313,13 @@ async fn write_metadata(
     Ok(true)
 }
 
-/// Makes the binding follow the setting `postgres.single`, which may have changed since `adopt`.
-pub(super) async fn follow_single(session: &Session) -> Result<(), TransactionError> {
-    let Session { client, sql, single, .. } = session;
+/// Makes the binding follow the setting `postgres.allow_unreplicated`, which may have changed since `adopt`.
+pub(super) async fn follow_allow_unreplicated(session: &Session) -> Result<(), TransactionError> {
+    let Session { client, sql, allow_unreplicated, .. } = session;
     let changed = async {
         begin(client, DEFAULT_ACCESS).await?;
         client.batch_execute("set local lock_timeout = '2s'").await?;
-        client.execute(&sql.follow_single, &[single]).await?;
+        client.execute(&sql.follow_allow_unreplicated, &[allow_unreplicated]).await?;
         client.batch_execute("commit").await
     };
     changed.await.map_err(|error| TransactionError::not_applied(explain(&error)))

@@ -102,7 +102,7 @@ pub fn churn(size: usize) -> Result<(), CheckError> {
     // Remember ended request ids only briefly. A hash table with many removals doubles its capacity
     // once, at a random time. With a minute's worth of ids, that adds 480 kB on each node and looks
     // like a leak.
-    let settings = Settings { ended_memory_ms: 1_000, ..Settings::default() };
+    let settings = Settings { request_id_retention_ms: 1_000, ..Settings::default() };
     run_scenario(size, limits, settings, 10 * size, |scenario| scenario.churn().boxed())
 }
 
@@ -133,7 +133,11 @@ fn run_scenario(
             sync: SYNC,
             limits,
             settings,
-            snapshots: SnapshotPolicy { entries: 100, keep: 10, ..SnapshotPolicy::default() },
+            snapshots: SnapshotPolicy {
+                entries: 100,
+                keep_entries: 10,
+                ..SnapshotPolicy::default()
+            },
             network: network.clone(),
             reporter: reporter.clone(),
         };

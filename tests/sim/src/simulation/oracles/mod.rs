@@ -63,7 +63,7 @@ pub(crate) struct Oracles {
 
 impl Oracles {
     pub(crate) fn new(plan: &Plan) -> Self {
-        let memory_ms = plan.settings.ended_memory_ms;
+        let memory_ms = plan.settings.request_id_retention_ms;
         let mut oracles: Vec<Box<dyn Oracle>> = vec![
             Box::new(i1_i7_state::StateInvariantOracle),
             Box::new(i2_tokens_grow::TokenMonotonicityOracle::default()),

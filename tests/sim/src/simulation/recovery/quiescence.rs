@@ -19,7 +19,7 @@ impl World {
         &mut self,
         within: Duration,
     ) -> Result<(), Violation> {
-        let forgotten = Duration::from_millis(self.plan.settings.ended_memory_ms);
+        let forgotten = Duration::from_millis(self.plan.settings.request_id_retention_ms);
         let (claims_end, end) =
             (true_time() + within, true_time() + within + forgotten + REQUEST_TIMEOUT);
         let mut last = None;
