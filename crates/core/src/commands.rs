@@ -625,7 +625,8 @@ impl LeaseState {
     }
 }
 
-/// A replicated limit: the name and value of the global limit and of the per-caller limit.
+/// A replicated limit: the name and value of the global limit and of the per-caller limit. A
+/// per-caller limit of 0 is not set.
 struct Limit {
     all: (&'static str, u64),
     own: (&'static str, u64),
@@ -638,7 +639,7 @@ impl Limit {
     #[inline(always)]
     fn check(&self, all: u64, own: u64) -> Result<(), LimitReached> {
         let share = (self.all.0, share_of(self.all.1, all));
-        let own_max = if self.own.1 <= share.1 { self.own } else { share };
+        let own_max = if (1..=share.1).contains(&self.own.1) { self.own } else { share };
         let ((name, limit), per_caller) = match (all >= self.all.1, own >= own_max.1) {
             (true, _) => (self.all, false),
             (false, true) => (own_max, true),

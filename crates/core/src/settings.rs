@@ -16,10 +16,10 @@ pub struct Settings {
     pub claim_bytes_max: u64,
     /// Maximum number of waiting claims per resource: 0 (no waiting) to 100,000,000.
     pub waiters_per_resource_max: u64,
-    /// Maximum number of claims per caller, capped at half of `claims_max`.
+    /// Maximum number of claims per caller, capped at half of `claims_max`. 0: only that cap.
     pub claims_per_client_max: u64,
     /// Maximum number of waiting claims per caller and resource, capped at half of
-    /// `waiters_per_resource_max`.
+    /// `waiters_per_resource_max`. 0: only that cap.
     pub waiters_per_client_max: u64,
     /// Shortest ttl granted. A shorter request is raised to it.
     pub ttl_min: LeaseTtl,
@@ -64,8 +64,8 @@ impl Default for Settings {
             claims_max: 2_000_000,
             claim_bytes_max: 128 << 20,
             waiters_per_resource_max: 100_000,
-            claims_per_client_max: COUNT_MAX,
-            waiters_per_client_max: COUNT_MAX,
+            claims_per_client_max: 0,
+            waiters_per_client_max: 0,
             ttl_min: LeaseTtl::from_ms(SECOND_MS).expect("a second is a ttl"),
             ttl_max: LeaseTtl::MAX,
             lock_delay_max: LockDelay::from_ms(3_600 * SECOND_MS).expect("an hour is a lock-delay"),
@@ -86,7 +86,7 @@ impl Settings {
         within("claims_max", self.claims_max, 1, COUNT_MAX)?;
         within("claim_bytes_max", self.claim_bytes_max, 1 << 12, 1 << 40)?;
         within("waiters_per_resource_max", self.waiters_per_resource_max, 0, COUNT_MAX)?;
-        within("claims_per_client_max", self.claims_per_client_max, 1, COUNT_MAX)?;
+        within("claims_per_client_max", self.claims_per_client_max, 0, COUNT_MAX)?;
         within("waiters_per_client_max", self.waiters_per_client_max, 0, COUNT_MAX)?;
         within(
             "request_id_retention_ms",

@@ -39,6 +39,11 @@ impl Limit {
         Self { value: self.value.div_ceil(2), per_caller: true, ..self }
     }
 
+    /// Returns a per-caller limit in which 0, the spelling of "no limit", has become the maximum.
+    pub(crate) const fn unlimited_if_zero(self) -> Self {
+        if self.value == 0 { self.with(usize::MAX) } else { self }
+    }
+
     /// The error details for a request that hits this limit.
     pub fn reached(self) -> LimitReached {
         let (name, unit) = (self.name.into(), self.unit.into());

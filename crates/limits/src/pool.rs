@@ -102,8 +102,9 @@ impl State {
 
 impl Pool {
     /// Creates a pool. One caller is limited to `per_caller` or half of `all`, whichever is
-    /// smaller.
+    /// smaller. A `per_caller` of 0 is no limit.
     pub fn new(all: Limit, per_caller: Limit) -> Self {
+        let per_caller = per_caller.unlimited_if_zero();
         let per_caller = std::cmp::min_by_key(all.share(), per_caller, |limit| limit.value);
         Self { all, per_caller, state: Arc::default() }
     }

@@ -52,8 +52,9 @@ impl Counts {
 
 impl Quota {
     /// Creates a quota. One caller is limited to `per_caller` or its share of `all`, whichever is
-    /// smaller.
+    /// smaller. A `per_caller` of 0 is no limit.
     pub fn new(all: Limit, per_caller: Limit) -> Self {
+        let per_caller = per_caller.unlimited_if_zero();
         Self { all, per_caller, ordinary: Arc::default(), reserve: Arc::default() }
     }
 

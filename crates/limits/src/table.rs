@@ -98,10 +98,11 @@ node_limits! {
     WAITING_CALLS waiting_calls_max = 20_000, "waiting Acquire calls", ALL, 1 => MANY;
     SESSIONS sessions_max = 10_000, "open sessions", ALL, 1 => MANY;
     WATCHES watches_max = 22_000, "open watches", ALL, 1 => MANY;
-    /// Applies separately to waiting Acquire calls, sessions and watches.
-    STREAMS_PER_CLIENT streams_per_client_max = MANY, "open calls of one kind", CALLER, 1 => MANY;
+    /// Applies separately to waiting Acquire calls, sessions and watches. 0: no limit.
+    STREAMS_PER_CLIENT streams_per_client_max = 0, "open calls of one kind", CALLER, 0 => MANY;
     /// Renewals, releases and cancellations do not count. 0: no limit.
-    REQUESTS_PER_SECOND_PER_CLIENT requests_per_second_per_client_max = 0, "requests a second", CALLER, 0 => MANY;
+    REQUESTS_PER_SECOND_PER_CLIENT requests_per_second_per_client_max = 0,
+        "requests a second", CALLER, 0 => MANY;
     /// Split equally between the configured prefixes. An extra 5% is kept for expired and
     /// force-released leases.
     HISTORY_RECORDS history_records_max = 200_000, "ended leases in the history", ALL, 0 => MANY;

@@ -152,8 +152,8 @@ pub(crate) fn state_with(leases: u64) -> LeaseState {
         // One caller may have at most half of these claims.
         claims_max: 4_000_000,
         waiters_per_resource_max: 100_000,
-        claims_per_client_max: 100_000_000,
-        waiters_per_client_max: 100_000_000,
+        claims_per_client_max: 0,
+        waiters_per_client_max: 0,
         ..Settings::default()
     };
     let mut state = LeaseState::new(settings);

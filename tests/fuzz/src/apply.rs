@@ -39,8 +39,8 @@ fn settings() -> Settings {
     Settings {
         claims_max: 12,
         waiters_per_resource_max: 4,
-        claims_per_client_max: 100_000_000,
-        waiters_per_client_max: 100_000_000,
+        claims_per_client_max: 0,
+        waiters_per_client_max: 0,
         ttl_min: LeaseTtl::from_ms(1_000).expect("a ttl"),
         ttl_max: LeaseTtl::from_ms(20_000).expect("a ttl"),
         request_id_retention_ms: 5_000,

@@ -41,8 +41,8 @@ impl Replica {
         let settings = Settings {
             claims_max: 100,
             waiters_per_resource_max: 100,
-            claims_per_client_max: 100_000_000,
-            waiters_per_client_max: 100_000_000,
+            claims_per_client_max: 0,
+            waiters_per_client_max: 0,
             ttl_min: LeaseTtl::from_ms(1_000).expect("a valid ttl"),
             ttl_max: LeaseTtl::from_ms(60_000).expect("a valid ttl"),
             request_id_retention_ms: config.memory_ms,

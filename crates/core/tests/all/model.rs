@@ -505,7 +505,7 @@ impl Scenario {
             4 => to.request_id_retention_ms = value * 1_000,
             5 => to.request_ids_retained_max = value,
             6 => to.stamp_interval_ms = value,
-            7 => to.claims_per_client_max = value / 2 + 1,
+            7 => to.claims_per_client_max = value / 2,
             8 => to.waiters_per_client_max = value / 10,
             _ => to.ends_per_entry = 1 + value / 10,
         }

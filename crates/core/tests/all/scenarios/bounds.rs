@@ -7,13 +7,13 @@ use crate::support::script::*;
 
 #[test]
 fn a_limit_error_reports_the_per_client_setting_if_it_is_the_lower_limit() {
-    let settings = Settings { claims_per_client_max: 2, waiters_per_client_max: 0, ..settings() };
+    let settings = Settings { claims_per_client_max: 2, waiters_per_client_max: 1, ..settings() };
     let refused = [
-        "TOO_MANY_WAITERS 0 per caller of waiters_per_client_max",
+        "TOO_MANY_WAITERS 1 per caller of waiters_per_client_max",
         "TOO_MANY_CLAIMS 2 per caller of claims_per_client_max",
     ];
     let mut state = LeaseState::new(settings);
-    state.apply(LeaseTime(0), &[acquire("ann"), acquire("bob@door")]);
+    state.apply(LeaseTime(0), &[acquire("ann"), acquire("bob@door"), by(2, wait("eve", 9_000))]);
     check_from(state, &[(0, &[by(2, wait("cy", 9_000)), acquire("dan@gate")], &refused)]);
 }
 

@@ -803,6 +803,7 @@ fn reached(
     unit: &'static str,
 ) -> Option<LimitReached> {
     let share = max.div_ceil(if 4 * all < 3 * max { 2 } else { 64 });
+    let own_max = if own_max == 0 { u64::MAX } else { own_max };
     let mut of_caller = [(own_name, own_max, own, true), (name, share, own, true)];
     of_caller.sort_by_key(|(_, limit, ..)| *limit);
     let mut limits = [(name, max, all, false)].into_iter().chain(of_caller);
