@@ -103,9 +103,9 @@ groups:
       - alert: SlowMember
         expr: |
           (
-            label_replace(histogram_quantile(0.99, rate(leasehold_sync_seconds_bucket[5m])), "cause", "sync", "", "")
-            or label_replace(histogram_quantile(0.99, rate(leasehold_pause_seconds_bucket[5m])), "cause", "pause", "", "")
-            or label_replace(histogram_quantile(0.99, rate(leasehold_peer_round_trip_seconds_bucket[5m])), "cause", "round trip", "", "")
+            label_replace(histogram_quantile(0.99, rate(leasehold_sync_duration_seconds_bucket[5m])), "cause", "sync", "", "")
+            or label_replace(histogram_quantile(0.99, rate(leasehold_pause_duration_seconds_bucket[5m])), "cause", "pause", "", "")
+            or label_replace(histogram_quantile(0.99, rate(leasehold_peer_round_trip_duration_seconds_bucket[5m])), "cause", "round trip", "", "")
           ) > ignoring (cause, peer) group_left () (leasehold_election_min_seconds / 3)
         for: 10m
         labels: {service: leasehold, severity: ticket}
@@ -128,9 +128,9 @@ groups:
       # `gave_up` does not count, because such a claim never had a lease.
       - alert: LeasesExpire
         expr: |
-          sum by (cluster, prefix) (increase(leasehold_ends_total{reason="expired"}[15m]))
-          / sum by (cluster, prefix) (increase(leasehold_ends_total{reason!="gave_up"}[15m])) > 0.05
-          and round(sum by (cluster, prefix) (increase(leasehold_ends_total{reason="expired"}[15m]))) >= 10
+          sum by (cluster, prefix) (increase(leasehold_claims_ended_total{reason="expired"}[15m]))
+          / sum by (cluster, prefix) (increase(leasehold_claims_ended_total{reason!="gave_up"}[15m])) > 0.05
+          and round(sum by (cluster, prefix) (increase(leasehold_claims_ended_total{reason="expired"}[15m]))) >= 10
         labels: {service: leasehold, severity: ticket}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the leases with the prefix {{ $labels.prefix }} end by expiry."
@@ -198,7 +198,7 @@ groups:
           runbook: docs/alerts.md#backupold
 
       - alert: CertificateEnds
-        expr: leasehold_certificate_end_timestamp_seconds and leasehold_certificate_left_ratio < 0.2
+        expr: leasehold_certificate_expiry_timestamp_seconds and leasehold_certificate_remaining_lifetime_ratio < 0.2
         for: 10m
         labels: {service: leasehold, severity: ticket}
         annotations:

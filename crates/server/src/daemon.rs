@@ -100,9 +100,14 @@ impl Daemon for Pipeline {
         let reachable = peers().map(|(name, it)| (name, it.answers.into()));
         scrape.gauges("peer_reachable", "1 if the member responds to this node", by, reachable);
         let round_trips = peers().map(|(name, it)| (name, it.round_trips.clone()));
-        scrape.add("peer_round_trip_seconds", "Round-trip time to each member", by, round_trips);
+        scrape.add(
+            "peer_round_trip_duration_seconds",
+            "Round-trip time to each member",
+            by,
+            round_trips,
+        );
         let help = "Latency from proposing a batch of commands to receiving its results";
-        scrape.histogram("commit_seconds", help, &measured.commits);
+        scrape.histogram("commit_duration_seconds", help, &measured.commits);
         let election_min = self.timing.election_min.as_secs_f64();
         scrape.gauge("election_min_seconds", "Configured timing.election_min", election_min);
         self.recorder.export(scrape);

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use crate::history::{History, end_of_lease};
 use crate::shard_groups::ShardGroups;
 
-/// The reason labels of `ends_total`. The last one is for a claim that left the queue without a
+/// The reason labels of `claims_ended_total`. The last one is for a claim that left the queue without a
 /// lease.
 const ENDS: [&str; 6] = ["released", "expired", "forced", "abandoned", "revoked", "gave_up"];
 
@@ -183,11 +183,16 @@ impl Recorder {
             ENDS.map(|reason| [prefix, reason]).into_iter().zip(it.ends)
         });
         let help = "Claims that ended while this node was the leader, by reason";
-        scrape.counters("ends", help, ["prefix", "reason"], ends);
+        scrape.counters("claims_ended", help, ["prefix", "reason"], ends);
         let waits = groups().map(|(prefix, it)| (prefix, it.waits.clone()));
-        scrape.add("wait_seconds", "Time spent waiting for a grant, in lease time", by, waits);
+        scrape.add(
+            "wait_duration_seconds",
+            "Time spent waiting for a grant, in lease time",
+            by,
+            waits,
+        );
         let holds = groups().map(|(prefix, it)| (prefix, it.holds.clone()));
-        scrape.add("held_seconds", "How long leases were held, in lease time", by, holds);
+        scrape.add("hold_duration_seconds", "How long leases were held, in lease time", by, holds);
         let renewals = [["false"], ["true"]].into_iter().zip(counts.renewals);
         let help = "Lease renewals; a renewal is late if less than a third of the ttl was left";
         scrape.counters("renewals", help, ["late"], renewals);

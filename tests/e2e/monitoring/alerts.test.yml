@@ -203,17 +203,17 @@ tests:
     interval: 1m
     input_series:
       - {series: 'leasehold_election_min_seconds{instance="host-1"}', values: 0.15x15}
-      - {series: 'leasehold_sync_seconds_bucket{instance="host-1", le="0.1"}', values: 0+99x15}
-      - {series: 'leasehold_sync_seconds_bucket{instance="host-1", le="+Inf"}', values: 0+100x15}
-      - {series: 'leasehold_pause_seconds_bucket{instance="host-1", le="0.25"}', values: 0+99x15}
-      - {series: 'leasehold_pause_seconds_bucket{instance="host-1", le="+Inf"}', values: 0+100x15}
-      - {series: 'leasehold_peer_round_trip_seconds_bucket{instance="host-1", peer="far", le="1"}', values: 0+50x15}
-      - {series: 'leasehold_peer_round_trip_seconds_bucket{instance="host-1", peer="far", le="+Inf"}', values: 0+100x15}
-      - {series: 'leasehold_peer_round_trip_seconds_bucket{instance="host-1", peer="idle", le="1"}', values: 5x15}
-      - {series: 'leasehold_peer_round_trip_seconds_bucket{instance="host-1", peer="idle", le="+Inf"}', values: 9x15}
+      - {series: 'leasehold_sync_duration_seconds_bucket{instance="host-1", le="0.1"}', values: 0+99x15}
+      - {series: 'leasehold_sync_duration_seconds_bucket{instance="host-1", le="+Inf"}', values: 0+100x15}
+      - {series: 'leasehold_pause_duration_seconds_bucket{instance="host-1", le="0.25"}', values: 0+99x15}
+      - {series: 'leasehold_pause_duration_seconds_bucket{instance="host-1", le="+Inf"}', values: 0+100x15}
+      - {series: 'leasehold_peer_round_trip_duration_seconds_bucket{instance="host-1", peer="far", le="1"}', values: 0+50x15}
+      - {series: 'leasehold_peer_round_trip_duration_seconds_bucket{instance="host-1", peer="far", le="+Inf"}', values: 0+100x15}
+      - {series: 'leasehold_peer_round_trip_duration_seconds_bucket{instance="host-1", peer="idle", le="1"}', values: 5x15}
+      - {series: 'leasehold_peer_round_trip_duration_seconds_bucket{instance="host-1", peer="idle", le="+Inf"}', values: 9x15}
       - {series: 'leasehold_election_min_seconds{instance="host-2"}', values: 0.5x15}
-      - {series: 'leasehold_sync_seconds_bucket{instance="host-2", le="0.1"}', values: 0+99x15}
-      - {series: 'leasehold_sync_seconds_bucket{instance="host-2", le="+Inf"}', values: 0+100x15}
+      - {series: 'leasehold_sync_duration_seconds_bucket{instance="host-2", le="0.1"}', values: 0+99x15}
+      - {series: 'leasehold_sync_duration_seconds_bucket{instance="host-2", le="+Inf"}', values: 0+100x15}
     alert_rule_test:
       - {alertname: SlowMember, eval_time: 9m}
       - alertname: SlowMember
@@ -253,11 +253,11 @@ tests:
   - name: LeasesExpire needs ten expiries and 5 % of the ends, and claims that gave up do not hide them
     interval: 1m
     input_series:
-      - {series: 'leasehold_ends_total{prefix="jobs/", reason="expired"}', values: 0+1x15}
-      - {series: 'leasehold_ends_total{prefix="jobs/", reason="released"}', values: 0+9x15}
-      - {series: 'leasehold_ends_total{prefix="jobs/", reason="gave_up"}', values: 0+1000x15}
-      - {series: 'leasehold_ends_total{prefix="busy/", reason="expired"}', values: 0+10x15}
-      - {series: 'leasehold_ends_total{prefix="busy/", reason="released"}', values: 0+1000x15}
+      - {series: 'leasehold_claims_ended_total{prefix="jobs/", reason="expired"}', values: 0+1x15}
+      - {series: 'leasehold_claims_ended_total{prefix="jobs/", reason="released"}', values: 0+9x15}
+      - {series: 'leasehold_claims_ended_total{prefix="jobs/", reason="gave_up"}', values: 0+1000x15}
+      - {series: 'leasehold_claims_ended_total{prefix="busy/", reason="expired"}', values: 0+10x15}
+      - {series: 'leasehold_claims_ended_total{prefix="busy/", reason="released"}', values: 0+1000x15}
     alert_rule_test:
       - {alertname: LeasesExpire, eval_time: 9m}
       - alertname: LeasesExpire
@@ -356,8 +356,8 @@ tests:
   - name: CertificateEnds fires in the last fifth, and names the end
     interval: 1m
     input_series:
-      - {series: 'leasehold_certificate_left_ratio{instance="host-1", file="server.pem"}', values: 0.21x11 0.19x11}
-      - {series: 'leasehold_certificate_end_timestamp_seconds{instance="host-1", file="server.pem"}', values: 86400x23}
+      - {series: 'leasehold_certificate_remaining_lifetime_ratio{instance="host-1", file="server.pem"}', values: 0.21x11 0.19x11}
+      - {series: 'leasehold_certificate_expiry_timestamp_seconds{instance="host-1", file="server.pem"}', values: 86400x23}
     alert_rule_test:
       - {alertname: CertificateEnds, eval_time: 11m}
       - alertname: CertificateEnds

@@ -146,8 +146,11 @@ async fn the_commit_delay_of_a_renewal_does_not_count_as_request_latency() {
     let delay = |it: RenewResponse| std_from_duration("delay", &it.commit_delay.unwrap()).unwrap();
     let rest = took - delay(unary) - delay(streamed);
     let all = scrape(&cluster);
-    assert_eq!(all["request_seconds_count{method=Renew}"], 2.0);
-    assert!(all["request_seconds_sum{method=Renew}"] <= rest.as_secs_f64(), "{rest:?}: {all:?}");
+    assert_eq!(all["request_duration_seconds_count{method=Renew}"], 2.0);
+    assert!(
+        all["request_duration_seconds_sum{method=Renew}"] <= rest.as_secs_f64(),
+        "{rest:?}: {all:?}"
+    );
 }
 
 #[tokio::test]
@@ -171,17 +174,17 @@ async fn each_event_updates_its_metric_and_clients_cannot_increase_cardinality()
         "grants_total{prefix=jobs/nightly/} +1",
         "leases{prefix=jobs/nightly/} +3",
         "limit_used{limit=claims_max} +3",
-        "wait_seconds_count +1",
+        "wait_duration_seconds_count +1",
         "requests_total{method=Acquire,outcome=ok} +",
-        "request_seconds_count{method=Acquire} +",
-        "commit_seconds_count +",
-        "sync_seconds_count +",
+        "request_duration_seconds_count{method=Acquire} +",
+        "commit_duration_seconds_count +",
+        "sync_duration_seconds_count +",
     ];
     tracker.wait_for(&cluster, &changes).await;
     let rival = acquire("jobs/nightly/a", "rival", Duration::from_secs(9));
     cluster.lease_client(0).acquire(rival).await.unwrap_err();
     let changes =
-        ["requests_total{method=Acquire,outcome=refused} +1", "problems_total{reason=HELD} +1"];
+        ["requests_total{method=Acquire,outcome=refused} +1", "errors_total{reason=HELD} +1"];
     tracker.wait_for(&cluster, &changes).await;
     // For the CLI, check only that the counters increase, because it retries slow requests.
     assert_eq!(run(&cluster, "--timeout=1m acquire jobs/nightly/a").await.0, 75);
@@ -197,20 +200,24 @@ async fn each_event_updates_its_metric_and_clients_cannot_increase_cardinality()
     let pid = rustix::process::Pid::from_child(&waiter);
     rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
     waiter.wait().unwrap();
-    let changes = ["waiters -3", "ends_total{prefix=jobs/nightly/,reason=gave_up} +1"];
+    let changes = ["waiters -3", "claims_ended_total{prefix=jobs/nightly/,reason=gave_up} +1"];
     tracker.wait_for(&cluster, &changes).await;
 
     run_ok(&cluster, &format!("force-release jobs/nightly/a --token {old} --reason test")).await;
-    let changes = ["ends_total{prefix=jobs/nightly/,reason=forced} +1", "held_seconds_count +1"];
+    let changes = [
+        "claims_ended_total{prefix=jobs/nightly/,reason=forced} +1",
+        "hold_duration_seconds_count +1",
+    ];
     tracker.wait_for(&cluster, &changes).await;
     let new = run_ok(&cluster, "acquire jobs/b --ttl 1h").await;
     run_ok(&cluster, &format!("release jobs/b --token {new}")).await;
-    tracker.wait_for(&cluster, &["ends_total{prefix=jobs/,reason=released} +1"]).await;
+    tracker.wait_for(&cluster, &["claims_ended_total{prefix=jobs/,reason=released} +1"]).await;
     run_ok(&cluster, &format!("data put jobs/b k v --token {new}")).await;
     assert_eq!(run(&cluster, &format!("data put jobs/b k v --token {old}")).await.0, 73);
     tracker.wait_for(&cluster, &["stale_refusals_total{prefix=jobs/} +"]).await;
     renew_late(&cluster).await;
-    let changes = ["ends_total{prefix=other,reason=expired} +", "renewals_total{late=true} +"];
+    let changes =
+        ["claims_ended_total{prefix=other,reason=expired} +", "renewals_total{late=true} +"];
     tracker.wait_for(&cluster, &changes).await;
 
     for number in 0..4 {
@@ -234,7 +241,8 @@ async fn each_event_updates_its_metric_and_clients_cannot_increase_cardinality()
     files.write("grant.keys", "no key");
     tracker.wait_for(&cluster, &["file_invalid +3"]).await;
     super::doctor::sign(&files, "server", "127.0.0.1", 4000);
-    let changes = ["certificate_end_timestamp_seconds +", "certificate_left_ratio -"];
+    let changes =
+        ["certificate_expiry_timestamp_seconds +", "certificate_remaining_lifetime_ratio -"];
     tracker.wait_for(&cluster, &changes).await;
 
     tracker.last = wait_for_all_links(&cluster).await;
@@ -243,13 +251,17 @@ async fn each_event_updates_its_metric_and_clients_cannot_increase_cardinality()
     cluster.pause(follower);
     wait_until_unreachable(&cluster, follower).await;
     tracker.wait_for(&cluster, &["spare_voters -1", "peer_reachable -4"]).await;
-    tracker.wait_for(&cluster, &["peer_lag_entries +", "peer_round_trip_seconds_count +"]).await;
+    tracker
+        .wait_for(&cluster, &["peer_lag_entries +", "peer_round_trip_duration_seconds_count +"])
+        .await;
     cluster.resume(follower);
     let pauses = |all: BTreeMap<String, f64>| {
-        (all["pause_seconds_bucket{le=+Inf}"] > all["pause_seconds_bucket{le=0.25}"]).then_some(())
+        (all["pause_duration_seconds_bucket{le=+Inf}"]
+            > all["pause_duration_seconds_bucket{le=0.25}"])
+            .then_some(())
     };
     eventually("the pause", async || pauses(scrape(&cluster))).await;
-    tracker.wait_for(&cluster, &["pause_seconds_count +", "clock_raw_seconds +"]).await;
+    tracker.wait_for(&cluster, &["pause_duration_seconds_count +", "clock_raw_seconds +"]).await;
 
     // The baseline omits the leader, because its counters disappear with it.
     wait_for_all_links(&cluster).await;

@@ -119,14 +119,14 @@ impl Monitor {
             daemon.export(&mut scrape).await;
             let help =
                 "Latency of a durable write to the disk or the database, including the fsync";
-            scrape.histogram("sync_seconds", help, &daemon.syncs().histogram);
+            scrape.histogram("sync_duration_seconds", help, &daemon.syncs().histogram);
         };
         let (report, ready, ()) = tokio::join!(self.report(), self.check_ready(), export);
         self.requests.export(self.kind, &mut scrape);
         scrape.gauges("build_info", "Always 1", ["version"], [([&*report.version], 1.0)]);
         scrape.gauge("ready", "1 if /readyz succeeds, otherwise 0", ready.is_ok().into());
         let help = "Delay of a periodic timer; high if the process is paused or overloaded";
-        scrape.histogram("pause_seconds", help, &self.pauses.histogram);
+        scrape.histogram("pause_duration_seconds", help, &self.pauses.histogram);
         let limits = || report.limits.iter();
         let used = limits().map(|it| ([&*it.name], it.used as f64));
         scrape.gauges("limit_used", "Current usage of each limit", ["limit"], used);
@@ -137,11 +137,11 @@ impl Monitor {
         let certificates = || report.certificates.iter();
         let ends = certificates().map(|it| ([&*it.file], it.end_ms as f64 / 1e3));
         let help = "Expiry time of each certificate, as a Unix timestamp";
-        scrape.gauges("certificate_end_timestamp_seconds", help, ["file"], ends);
+        scrape.gauges("certificate_expiry_timestamp_seconds", help, ["file"], ends);
         let left =
             certificates().map(|it| ([&*it.file], it.remaining_lifetime_ratio(report.time_ms)));
         let help = "Fraction of each certificate's lifetime that remains";
-        scrape.gauges("certificate_left_ratio", help, ["file"], left);
+        scrape.gauges("certificate_remaining_lifetime_ratio", help, ["file"], left);
         let files = self.files();
         let invalid = files.iter().map(|(file, error)| ([&**file], error.is_some().into()));
         scrape.gauges(

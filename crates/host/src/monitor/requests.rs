@@ -75,10 +75,10 @@ impl Requests {
         let durations = methods.map(|(name, (_, seconds))| ([name], seconds.clone()));
         let help =
             "Request latency, excluding the wait for a resource and the commit delay of a renewal";
-        scrape.add("request_seconds", help, ["method"], durations);
+        scrape.add("request_duration_seconds", help, ["method"], durations);
         let Problems { by_reason, by_limit, .. } = &*self.problems.lock();
         let reasons = by_reason.iter().map(|(reason, count)| ([*reason], *count));
-        scrape.counters("problems", "Failed requests, by error reason", ["reason"], reasons);
+        scrape.counters("errors", "Failed requests, by error reason", ["reason"], reasons);
         let limits = by_limit.iter().map(|(name, count)| ([&**name], *count));
         scrape.counters("limit_reached", "Requests refused because of a limit", ["limit"], limits);
     }
