@@ -57,7 +57,7 @@ func (c *Client) get(
 type Resource struct {
 	Name        string
 	Holder      *Holder // the oldest holder; nil during a lock-delay, or if all waiters are disconnected
-	Holders     int     // the number of leases
+	HolderCount int     // the number of leases
 	QueueLength int     // the number of waiting claims
 }
 
@@ -75,7 +75,7 @@ func (c *Client) List(ctx context.Context, prefix string) ([]Resource, error) {
 	}
 	var resources []Resource
 	for _, state := range listing.response.Resources {
-		resource := Resource{Name: state.Resource, Holders: state.Holders, QueueLength: state.QueueLength}
+		resource := Resource{Name: state.Resource, HolderCount: state.HolderCount, QueueLength: state.QueueLength}
 		if state.Lease != nil {
 			resource.Holder = state.Lease.holder()
 		}

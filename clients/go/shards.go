@@ -291,7 +291,7 @@ func (w *shardWorker) perform(ctx context.Context, actions shardActions, isFirst
 		w.spawn(func() {
 			// The next count follows soon, and other requests log an outage.
 			if read, err := w.client.get(ctx, w.group, w.client.config.Timeout, nil); err == nil {
-				w.send(shardEvent{kind: ownersCounted, number: read.response.State.Holders})
+				w.send(shardEvent{kind: ownersCounted, number: read.response.State.HolderCount})
 			}
 		})
 	}

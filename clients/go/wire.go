@@ -146,7 +146,7 @@ type resourceState struct {
 	Resource             string
 	Lease                *wireLease
 	OtherLeases          []wireLease
-	Holders, QueueLength int `json:",string"`
+	HolderCount, QueueLength int `json:",string"`
 	LockDelayEndsIn      duration
 }
 

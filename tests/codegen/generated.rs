@@ -43,8 +43,8 @@ fn generate(root: &Path, out: &Path) {
     // These fields are boxed, because they have hundreds of bytes and a session moves each message
     // many times.
     let large = [
-        "Claim.standing.lease",
-        "Claim.standing.waiting",
+        "Claim.state.lease",
+        "Claim.state.waiting",
         "SessionRequest.command.acquire",
         "SessionResponse.message.failed",
         "SessionResponse.message.welcome",

@@ -213,7 +213,7 @@ class Cluster:
         return int(self.get(resource).get("lease", {}).get("token", 0))
 
     def count(self, resource, field):
-        """The resource's `holders`, `queueLength` or `inLockDelay`."""
+        """The resource's `holderCount`, `queueLength` or `lockDelayCount`."""
         return int(self.get(resource).get(field, 0))
 
     def queue(self, resource):

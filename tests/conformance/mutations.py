@@ -200,7 +200,7 @@ BUGS = [
         "b.endLease(token, true)",
     ),
     Bug("backoff-stays", SHARDS, 41, "the backoffs must be", "failures.go", "min(2*last.length,", "min(last.length,"),
-    Bug("releases-failed-work", SHARDS, 41, "inLockDelay = 1", "balancer.go", "b.endLease(token, false)", "b.endLease(token, true)"),
+    Bug("releases-failed-work", SHARDS, 41, "lockDelayCount = 1", "balancer.go", "b.endLease(token, false)", "b.endLease(token, true)"),
     Bug("no-stop-timeout", SHARDS, 62, "the shares [1, 1]", "lease.go", "if stopTimeout < l.renewUntil.Remaining(now) {", "if false {"),
     Bug("refusal-ends-worker", SHARDS, 63, "the stats", "shards.go", " || w.hasJoined.Load()", ""),
     Bug("hides-unowned-shards", SHARDS, 64, "the stats", "shards.go", "if actions.countOwners {", "if false {"),

@@ -125,7 +125,7 @@ def the_history_tells_finished_work_from_abandoned_work(testbed):
 
     acquire("finished", "released").send("release").succeeds()
     acquire("held-at-least", "released", hold_at_least=500).send("release").succeeds()
-    testbed.wait_for_count("held-at-least", "inLockDelay", 0)
+    testbed.wait_for_count("held-at-least", "lockDelayCount", 0)
     acquire("abandoned", "abandoned").send("abandon").succeeds()
     for resource, duration, options in ("hung", HOUR // 10, {"max_hold": HOUR // 10}), ("late", HOUR * 95 // 100, {}):
         lease = acquire(resource, "abandoned", **options)

@@ -127,7 +127,7 @@ def the_release_of_a_reader_or_a_slot_leaves_the_other(testbed):
     driver.start_acquire("pool", slots=2).fails("HELD")
     for first, _ in (readers, slots):
         first.send("release").succeeds()
-        expect(testbed.cluster.count(first.resource, "holders") == 1, f"{first.resource!r} must have one lease left")
+        expect(testbed.cluster.count(first.resource, "holderCount") == 1, f"{first.resource!r} must have one lease left")
     testbed.stays_held(TTL, readers[1], slots[1])
 
 
@@ -183,8 +183,8 @@ def an_acquire_that_is_cancelled_or_times_out_leaves_no_claim(testbed):
             driver.send("cancel", of=request.id).succeeds()
         request.fails(error)
         testbed.reset()
-        testbed.wait_for_count(resource, "holders", 0)
-        expect(testbed.cluster.count(resource, "inLockDelay") == 0, f"the lock-delay of {resource!r} applies")
+        testbed.wait_for_count(resource, "holderCount", 0)
+        expect(testbed.cluster.count(resource, "lockDelayCount") == 0, f"the lock-delay of {resource!r} applies")
         testbed.stays_held(0, driver.acquire(resource, HOUR))
 
 
@@ -232,7 +232,7 @@ def a_waiter_whose_grant_has_expired_gets_a_newer_token(testbed):
         begin()
         testbed.cluster.release(held)
         missed = testbed.wait_for_holder(resource)
-        testbed.wait_for_count(resource, "holders", 0)
+        testbed.wait_for_count(resource, "holderCount", 0)
         end()
         lease = request.lease()
         expect(lease.token > missed, f"the library returned the expired token {lease.token}")
@@ -367,15 +367,15 @@ def only_the_release_of_a_valid_lease_skips_the_lock_delay(testbed):
     acquire("abandoned").send("abandon").succeeds()
     lease = acquire("lost")
     driver.suspend(HOUR)
-    testbed.wait_for_count("lost", "holders", 0)
+    testbed.wait_for_count("lost", "holderCount", 0)
     lease.send("release").fails("LOST")
     lease = acquire("released-too-late")
     driver.suspend(HOUR)
     lease.send("release").fails("LOST")
-    testbed.wait_for_count("released-too-late", "holders", 0)
+    testbed.wait_for_count("released-too-late", "holderCount", 0)
 
     for resource, count in [("released", 0), ("abandoned", 1), ("lost", 1), ("released-too-late", 1)]:
-        expect(testbed.cluster.count(resource, "inLockDelay") == count, f"{resource!r} must have {count} lock-delays")
+        expect(testbed.cluster.count(resource, "lockDelayCount") == count, f"{resource!r} must have {count} lock-delays")
     driver.start_acquire("lost").fails("IN_LOCK_DELAY")
 
 
@@ -498,7 +498,7 @@ def close_ends_a_lease_and_a_waiter(testbed):
     testbed.reset()
     close.succeeds()
     driver.wait_for_exit()
-    expect(testbed.cluster.count("a", "inLockDelay") == 1, "the lease must have ended, and its lock-delay must apply")
+    expect(testbed.cluster.count("a", "lockDelayCount") == 1, "the lease must have ended, and its lock-delay must apply")
     expect(testbed.cluster.count("b", "queueLength") == 0, "the claim still waits")
 
 
@@ -561,7 +561,7 @@ def a_release_reports_a_loss_and_its_own_retry_is_not_a_loss(testbed):
     lease = driver.acquire("retried", HOUR)
     testbed.hold(RESPONSES)
     release = lease.send("release")
-    testbed.wait_for_count("retried", "holders", 0)
+    testbed.wait_for_count("retried", "holderCount", 0)
     testbed.reset()
     release.succeeds()
 
@@ -699,7 +699,7 @@ def a_revoked_lease_has_notice_and_stays_valid_until_it_ends(testbed):
     testbed.hold(RESPONSES)
     testbed.revoke("deaf", lease.token)
     lease.wait_for_loss()
-    testbed.wait_for_count("deaf", "holders", 0)
+    testbed.wait_for_count("deaf", "holderCount", 0)
     testbed.resume()
 
     # A lease that is revoked before the library knows of its grant never reaches the application.

@@ -142,7 +142,7 @@ def work_that_fails_or_returns_unasked_backs_off_and_is_abandoned(testbed):
         expect(worker.work()[2].started_at - worker.request.sent_at > 2.9, "the backoffs must be 1 s and then 2 s")
         wait_for(lambda: testbed.cluster.token(f"{kind}#0"), "a lease that is kept during its backoff")
         worker.leave().succeeds()
-        testbed.wait_for_count(f"{kind}-delayed", "inLockDelay", 1)
+        testbed.wait_for_count(f"{kind}-delayed", "lockDelayCount", 1)
 
 
 @scenario(42)
@@ -156,7 +156,7 @@ def a_cancelled_claim_that_was_just_granted_starts_no_work(testbed):
     testbed.wait_for_holder("orders#0")
     wait_for(testbed.withheld, "the grant in the relay")
     request = worker.leave()
-    testbed.wait_for_count(worker.resource, "holders", 0)
+    testbed.wait_for_count(worker.resource, "holderCount", 0)
     testbed.resume()
     request.succeeds()
     expect(not testbed.cluster.call("List").get("resources"), "the worker has left, but a claim or lock-delay remains")

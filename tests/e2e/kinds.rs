@@ -30,7 +30,7 @@ async fn wait_for_counts(client: &Client, name: &str, holders: u64, waiting: u64
     with_timeout(async {
         loop {
             let status = client.get(name).await.unwrap();
-            if (status.holders, status.queue_length) == (holders, waiting) {
+            if (status.holder_count, status.queue_length) == (holders, waiting) {
                 return;
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -97,7 +97,11 @@ async fn force_release_ends_more_shared_leases_than_fit_into_one_log_entry() {
         let force = ForceReleaseRequest { resource, token, reason, work_stopped };
         AdminServiceClient::new(channel(cluster.address(0))).force_release(force).await.unwrap();
         let status = client.get("file").await.unwrap();
-        assert_eq!((status.holders, status.in_lock_delay), (0, in_lock_delay), "{work_stopped}");
+        assert_eq!(
+            (status.holder_count, status.lock_delay_count),
+            (0, in_lock_delay),
+            "{work_stopped}"
+        );
     }
 }
 
@@ -146,7 +150,7 @@ async fn every_read_operation_accepts_a_slot_name() {
     let lease = slot("b").await.unwrap();
 
     let status = client.get("pool#1").await.unwrap();
-    assert_eq!((status.note.as_str(), status.holders, status.other_leases.len()), ("b", 1, 0));
+    assert_eq!((status.note.as_str(), status.holder_count, status.other_leases.len()), ("b", 1, 0));
     assert_eq!(client.list("pool#1").await.unwrap().resources[0].note.as_str(), "b");
     assert_eq!(with_timeout(watch.next()).await.unwrap().unwrap().note.as_str(), "b");
     assert_eq!(with_timeout(observer.next()).await.unwrap().unwrap().token, lease.token());
@@ -237,7 +241,7 @@ async fn multiple_resources_are_acquired_in_a_fixed_order_and_all_or_nothing() {
 
     let waiting = tokio::spawn(all().wait(HOUR).into_future());
     wait_for_counts(&client, "b", 1, 1).await;
-    assert_eq!(client.get("c").await.unwrap().holders, 0);
+    assert_eq!(client.get("c").await.unwrap().holder_count, 0);
     // The first lease is lost during the wait for the second.
     shell(&cluster, "leasehold force-release a --token $(leasehold get a | cut -f2) --reason test")
         .await;
@@ -273,7 +277,7 @@ async fn get_shows_holders_notes_lock_delays_and_the_queue() {
     let many = (0..120).map(|_| client.acquire("many").slots(200).into_future());
     let many = futures_util::future::try_join_all(many).await.unwrap();
     let status = client.get("many").await.unwrap();
-    assert_eq!((status.holders, status.other_leases.len()), (120, 100));
+    assert_eq!((status.holder_count, status.other_leases.len()), (120, 100));
     let unlisted = many.iter().map(LeaseGuard::token).max().unwrap();
     shell(&cluster, &format!("leasehold renew many --token {unlisted}")).await;
 }
@@ -347,7 +351,8 @@ async fn the_lock_delay_applies_after_a_command_is_killed_but_not_after_a_normal
         ("1\n137\n".repeat(5) + &"released\n".repeat(4)).trim_end()
     );
     let listed = connect(&cluster).0.list("").await.unwrap().resources;
-    let closed: Vec<_> = listed.iter().map(|it| (it.resource.as_str(), it.in_lock_delay)).collect();
+    let closed: Vec<_> =
+        listed.iter().map(|it| (it.resource.as_str(), it.lock_delay_count)).collect();
     let names = ["b", "c", "elect", "lock", "lock --shared", "lock --slots=1", "once"];
     assert_eq!(closed, names.map(|name| (name, 1)));
 }

@@ -75,7 +75,10 @@ async fn each_kind_of_lease_can_be_taken_over_and_revoked() {
     let (free, kept, taken) = (shard().await, shard().await, shard().await);
     free.release().await.unwrap();
     let rival = cluster.take_over("shards#2").await;
-    assert_eq!((rival.fenced_as(), client.get("shards").await.unwrap().holders), ("shards#2", 2));
+    assert_eq!(
+        (rival.fenced_as(), client.get("shards").await.unwrap().holder_count),
+        ("shards#2", 2)
+    );
     cluster.revoke("shards#1").await;
     assert!(client.get("shards#1").await.unwrap().lease.unwrap().is_revoked);
     assert!(kept.release().await.is_ok() && taken.release().await.is_err());

@@ -470,7 +470,7 @@ impl<'a> ScenarioRun<'a> {
             self.check(self.count(signal.as_str()) <= most, "the job gets no signal twice");
         }
 
-        let is_closed = self.fixture.client.get(&self.resource).await.unwrap().in_lock_delay > 0;
+        let is_closed = self.fixture.client.get(&self.resource).await.unwrap().lock_delay_count > 0;
         if has_started && !has_exited || self.pid("stubborn").is_some() {
             self.check(is_closed, "a killed process leaves a lock-delay");
         } else if is_normal && !(scenario.has_daemon && scenario.requests_termination()) {

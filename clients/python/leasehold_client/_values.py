@@ -35,13 +35,13 @@ class ResourceStatus:
     Attributes:
         resource: The name of the resource.
         holder: Its oldest holder, or None if there is none.
-        holders: The number of its holders.
+        holder_count: The number of its holders.
         queue_length: The number of claims that wait for it.
     """
 
     resource: str
     holder: Holder | None
-    holders: int
+    holder_count: int
     queue_length: int
 
 

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use leasehold_admin::ServerKind;
-use leasehold_client::types::{ClaimAnswer, Note, Refusal, Standing, with_causes};
+use leasehold_client::types::{ClaimAnswer, Note, Refusal, ClaimState, with_causes};
 use leasehold_client::{self as library, AcquireBuilder, ClientConfig, Error, LeaseGuard};
 use leasehold_client::{TlsConnector, TlsFiles};
 use leasehold_clock::{Clock, MachineClock, Reading};
@@ -97,7 +97,7 @@ type Stats = (u64, u64, u64, u64, u64, f64, Option<f64>, u64, u64, u64, u64);
 type Holder = (String, u64, String, Option<u32>, bool);
 
 fn holder(lease: &ClaimAnswer, note: &Note) -> Option<Holder> {
-    let Standing::Held { token } = lease.standing else { return None };
+    let ClaimState::Held { token } = lease.state else { return None };
     Some((lease.holder.to_string(), token.get(), note.to_string(), lease.slot, lease.is_revoked))
 }
 
@@ -143,7 +143,7 @@ impl Client {
         Ok(Call::spawn(servers.explain(async move {
             let rows = client.list(&prefix).await?.resources.into_iter().map(|status| {
                 let oldest = status.lease.and_then(|lease| holder(&lease, &status.note));
-                (status.resource.to_string(), oldest, status.holders, status.queue_length)
+                (status.resource.to_string(), oldest, status.holder_count, status.queue_length)
             });
             Ok(rows.collect::<Vec<_>>())
         })))

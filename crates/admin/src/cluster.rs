@@ -10,7 +10,7 @@ use leasehold_api::std_from_duration;
 use leasehold_client::Error as RequestError;
 use leasehold_client::internal::{call_cluster, unreadable};
 use leasehold_net::Channel;
-use leasehold_types::{Fault, FencingToken, Refusal, Revision, Standing};
+use leasehold_types::{ClaimState, Fault, FencingToken, Refusal, Revision};
 use serde::Serialize;
 use tonic::{Response, Status};
 
@@ -128,7 +128,7 @@ impl Admin {
     /// forced release would also end the live leases, and skip their lock-delays.
     async fn refuse_if_readers_hold(&self, name: &str, token: FencingToken) -> Result<(), Error> {
         let status = self.client()?.get(name).await?;
-        let is_held = status.lease.is_some_and(|lease| lease.standing == Standing::Held { token });
+        let is_held = status.lease.is_some_and(|lease| lease.state == ClaimState::Held { token });
         if is_held && status.lock_delays.iter().any(|lease| lease.token == token) {
             return Err(Error::Failed(format!(
                 "token {token} is in lock-delay, but shared leases with this token still hold \

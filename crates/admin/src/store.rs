@@ -9,7 +9,7 @@ use leasehold_client::internal::{
 use leasehold_client::{Error as RequestError, Listing, StoreClient, StoreStatus};
 use leasehold_net::Channel;
 use leasehold_types::{
-    AccessRefusal, ClaimAnswer, Standing, StoreRefusal, check_prune_prefix, resource_of_slot,
+    AccessRefusal, ClaimAnswer, ClaimState, StoreRefusal, check_prune_prefix, resource_of_slot,
 };
 use serde::Serialize;
 use tonic::{Code, Response, Status};
@@ -192,7 +192,7 @@ impl Admin {
         let Listing { resources, next_token, .. } = listing?;
         // The first lease of a resource is its oldest, and has its smallest token.
         let leases = resources.into_iter().filter_map(|it| match it.lease {
-            Some(ClaimAnswer { standing: Standing::Held { token }, resource, holder, .. }) => {
+            Some(ClaimAnswer { state: ClaimState::Held { token }, resource, holder, .. }) => {
                 Some((token.get(), (resource, holder)))
             }
             _ => None,
@@ -253,8 +253,13 @@ impl Admin {
                 )));
             }
             let cluster_id = admin.config.cluster_id.clone();
-            let request =
-                pb::LowerFloorRequest { from, token, mark_resets, cluster_id, database_id };
+            let request = pb::LowerFloorRequest {
+                expected_floor: from,
+                token,
+                mark_resets,
+                cluster_id,
+                database_id,
+            };
             let lower =
                 call_any_store(
                     store,
@@ -292,7 +297,12 @@ impl Admin {
         let lease = client.acquire(whole).wait(self.timeout()).await?;
         let (resource, token) = (resource.to_owned(), lease.token().get());
         let from = Some(pb::Mark { token: mark.token, sequence: mark.sequence });
-        let request = pb::ResetMarkRequest { resource: resource.clone(), from, token, mark_resets };
+        let request = pb::ResetMarkRequest {
+            resource: resource.clone(),
+            expected_mark: from,
+            token,
+            mark_resets,
+        };
         let reset =
             call_any_store(&store, request, |mut to, it| async move { to.reset_mark(it).await });
         // A reset cannot help if the floor is above the token. Send it anyway, so that the store's

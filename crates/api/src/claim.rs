@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use leasehold_types::{
-    BadField, ClaimAnswer, EndReason, Event, EventKind, FencingToken, GrantProof, Holder,
-    LeaseKind, LeaseTtl, RequestId, ResourceName, SlotCount, Standing,
+    BadField, ClaimAnswer, ClaimState, EndReason, Event, EventKind, FencingToken, GrantProof,
+    Holder, LeaseKind, LeaseTtl, RequestId, ResourceName, SlotCount,
 };
 
 use crate::duration::{duration_from_ms, std_from_duration};
@@ -26,7 +26,7 @@ fn id_from_wire(bytes: &[u8]) -> Result<RequestId, BadField> {
 
 /// The public number of a claim: the first 8 bytes of the SHA-256 of its request id. It lets
 /// clients recognise their own claims without revealing the request id.
-pub fn claim_number(request_id: &[u8]) -> u64 {
+pub fn claim_id(request_id: &[u8]) -> u64 {
     let digest = ring::digest::digest(&ring::digest::SHA256, request_id);
     let first = digest.as_ref().first_chunk().expect("SHA-256 has 32 bytes");
     u64::from_be_bytes(*first)
@@ -75,7 +75,7 @@ pub fn kind_from_response(kind: i32, slots: u32) -> Result<LeaseKind, BadField> 
 
 /// Converts a held claim to its protobuf message. Returns `None` if the claim waits in the queue.
 pub fn lease_from_answer(claim: &ClaimAnswer) -> Option<pb::Lease> {
-    let Standing::Held { token } = claim.standing else { return None };
+    let ClaimState::Held { token } = claim.state else { return None };
     let (kind, slots) = kind_to_wire(claim.kind);
     Some(pb::Lease {
         resource: claim.resource.as_str().to_owned(),
@@ -102,23 +102,23 @@ pub fn proof_to_wire(proof: GrantProof) -> Bytes {
 
 /// Converts a claim, waiting or held, to its protobuf message.
 pub fn claim_from_answer(claim: &ClaimAnswer) -> pb::Claim {
-    let standing = match claim.standing {
-        Standing::Held { .. } => {
-            lease_from_answer(claim).map(Box::new).map(pb::claim::Standing::Lease)
+    let state = match claim.state {
+        ClaimState::Held { .. } => {
+            lease_from_answer(claim).map(Box::new).map(pb::claim::State::Lease)
         }
-        Standing::Waiting { place } => {
-            Some(pb::claim::Standing::Waiting(Box::new(waiting_from_answer(claim, place))))
+        ClaimState::Waiting { position } => {
+            Some(pb::claim::State::Waiting(Box::new(waiting_from_answer(claim, position))))
         }
     };
-    pb::Claim { standing }
+    pb::Claim { state }
 }
 
-/// Converts a claim that waits at this place in the queue.
-pub fn waiting_from_answer(claim: &ClaimAnswer, place: u64) -> pb::Waiting {
+/// Converts a claim that waits at this position in the queue.
+pub fn waiting_from_answer(claim: &ClaimAnswer, position: u64) -> pb::Waiting {
     let (kind, slots) = kind_to_wire(claim.kind);
     pb::Waiting {
         resource: claim.resource.as_str().to_owned(),
-        place,
+        position,
         holder: claim.holder.as_str().to_owned(),
         ttl: Some(duration_from_ms(claim.ttl.as_ms())),
         valid_for: Some(duration_from_ms(claim.valid_for_ms)),
@@ -133,23 +133,23 @@ pub fn waiting_from_answer(claim: &ClaimAnswer, place: u64) -> pb::Waiting {
 
 /// Converts a claim, waiting or held, from its protobuf message.
 pub fn answer_from_claim(claim: &pb::Claim) -> Result<ClaimAnswer, BadField> {
-    match &claim.standing {
-        Some(pb::claim::Standing::Lease(lease)) => answer_from_lease(lease),
-        Some(pb::claim::Standing::Waiting(waiting)) => Ok(ClaimAnswer {
+    match &claim.state {
+        Some(pb::claim::State::Lease(lease)) => answer_from_lease(lease),
+        Some(pb::claim::State::Waiting(waiting)) => Ok(ClaimAnswer {
             resource: ResourceName::new(&waiting.resource)?,
             holder: Holder::new(&waiting.holder)?,
             request: id_from_wire(&waiting.request_id)?,
             ttl: ttl_from_wire(waiting.ttl.as_ref())?,
             kind: kind_from_response(waiting.kind, waiting.slots)?,
             slot: None,
-            standing: Standing::Waiting { place: waiting.place },
+            state: ClaimState::Waiting { position: waiting.position },
             valid_for_ms: valid_for_from_wire(waiting.valid_for.as_ref())?,
             proof: None,
             is_foreign: false,
             is_revoked: false,
             is_disconnected: waiting.is_disconnected,
         }),
-        None => Err(BadField::new("claim.standing", "nothing", "a lease or a waiting claim")),
+        None => Err(BadField::new("claim.state", "nothing", "a lease or a waiting claim")),
     }
 }
 
@@ -162,7 +162,7 @@ pub fn answer_from_lease(lease: &pb::Lease) -> Result<ClaimAnswer, BadField> {
         ttl: ttl_from_wire(lease.ttl.as_ref())?,
         kind: kind_from_response(lease.kind, lease.slots)?,
         slot: lease.slot,
-        standing: Standing::Held { token: FencingToken::from_wire(lease.token)? },
+        state: ClaimState::Held { token: FencingToken::from_wire(lease.token)? },
         valid_for_ms: valid_for_from_wire(lease.valid_for.as_ref())?,
         proof: GrantProof::from_optional(&lease.proof)?,
         is_foreign: false,
@@ -208,7 +208,7 @@ pub fn event_to_wire(event: &Event) -> pb::Event {
         resource: event.resource.as_str().to_owned(),
         holder: event.holder.as_str().to_owned(),
         request_id: Bytes::new(),
-        claim: claim_number(event.request.as_bytes()),
+        claim_id: claim_id(event.request.as_bytes()),
         token: token.map_or(0, FencingToken::get),
         ttl: ttl.map(|ttl| duration_from_ms(ttl.as_ms())),
         lease_kind,

@@ -290,9 +290,9 @@ mod tests {
             StoreRefusal::ValueTooLarge { key, bytes: 2, reached: reached.clone() }.into(),
             StoreRefusal::TooManyResources { reached: reached.clone() }.into(),
             StoreRefusal::TooManyBytes { resource: "r".into(), reached: reached.clone() }.into(),
-            StoreRefusal::DiskFull { needed: 1, directory: "/data".into() }.into(),
-            WatchRefusal::NotRetained { asked: 1, oldest: 2 }.into(),
-            WatchRefusal::InFuture { asked: 2, current: 1 }.into(),
+            StoreRefusal::DiskFull { needed_bytes: 1, directory: "/data".into() }.into(),
+            WatchRefusal::NotRetained { asked: 1, oldest_revision: 2 }.into(),
+            WatchRefusal::InFuture { asked: 2, current_revision: 1 }.into(),
             MembersRefusal::AlreadyInitialised { cluster_id: "a".into() }.into(),
             MembersRefusal::HasVoted.into(),
             MembersRefusal::CannotJoin {

@@ -20,8 +20,8 @@ mod problem;
 mod store;
 
 pub use claim::{
-    answer_from_claim, answer_from_lease, claim_from_answer, claim_number, event_to_wire,
-    id_to_wire, kind_from_response, kind_from_wire, kind_to_wire, lease_from_answer, proof_to_wire,
+    answer_from_claim, answer_from_lease, claim_from_answer, claim_id, event_to_wire, id_to_wire,
+    kind_from_response, kind_from_wire, kind_to_wire, lease_from_answer, proof_to_wire,
     waiting_from_answer,
 };
 pub use codec::{MessageCodec, PlainCodec, SealedCodec, seal, unseal};

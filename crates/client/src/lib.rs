@@ -177,10 +177,10 @@ pub use store::types::{Entry, Mark, Mutation, ReadResult, StoreStatus, WriteResu
 pub mod types {
     pub use leasehold_clock::{Clock, MachineClock, Reading};
     pub use leasehold_types::{
-        AccessRefusal, Address, BadField, ClaimAnswer, ClusterId, EndReason, Fault, FencingToken,
-        GrantProof, HeldBy, Holder, LeaseInLockDelay, LeaseKind, LeaseTtl, LimitReached, Note,
-        PrincipalName, Refusal, RequestId, ResourceName, Revision, SlotCount, SlotMap, Standing,
-        StoreRefusal, UnknownError, WatchRefusal, with_causes,
+        AccessRefusal, Address, BadField, ClaimAnswer, ClaimState, ClusterId, EndReason, Fault,
+        FencingToken, GrantProof, HeldBy, Holder, LeaseInLockDelay, LeaseKind, LeaseTtl,
+        LimitReached, Note, PrincipalName, Refusal, RequestId, ResourceName, Revision, SlotCount,
+        SlotMap, StoreRefusal, UnknownError, WatchRefusal, with_causes,
     };
 }
 

@@ -175,10 +175,10 @@ impl Claims {
     }
 
     /// Position of a waiting claim in its queue; 1 is next.
-    pub(crate) fn place(&self, claim: &Claim) -> u64 {
+    pub(crate) fn position(&self, claim: &Claim) -> u64 {
         let resource = self.resource(claim.resource.as_str());
-        let place = resource.and_then(|resource| resource.place(claim.age));
-        place.expect("a waiting claim is in its resource's queue")
+        let position = resource.and_then(|resource| resource.position(claim.age));
+        position.expect("a waiting claim is in its resource's queue")
     }
 
     /// Adds a claim: as a lease of its resource, at the end of the queue, or in lock-delay.

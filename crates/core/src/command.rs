@@ -5,7 +5,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 pub use leasehold_types::{
-    Acquire, Caller, ClaimAnswer, Event, EventDetails, EventKind, Renew, Standing,
+    Acquire, Caller, ClaimAnswer, ClaimState, Event, EventDetails, EventKind, Renew,
 };
 use leasehold_types::{
     ConnectionTag, FencingToken, LeaseTime, Note, Refusal, RequestId, ResourceName, Revision,

@@ -3,9 +3,9 @@
 use alloc::vec::Vec;
 
 use leasehold_types::{
-    Acquire, Caller, ClaimAnswer, ConnectionTag, EndReason, Event, EventKind, FencingToken, HeldBy,
-    LeaseKind, LimitReached, Note, Refusal, Renew, RequestId, ResourceName, Revision, Standing,
-    WaitLimit, rule_covers, share_of,
+    Acquire, Caller, ClaimAnswer, ClaimState, ConnectionTag, EndReason, Event, EventKind,
+    FencingToken, HeldBy, LeaseKind, LimitReached, Note, Refusal, Renew, RequestId, ResourceName,
+    Revision, WaitLimit, rule_covers, share_of,
 };
 
 use crate::claim::{Claim, Extra, Phase, variable_bytes};
@@ -150,14 +150,14 @@ impl LeaseState {
         Ok(handle)
     }
 
-    fn join_queue(&mut self, acquire: &Acquire, place: u64, events: &mut Vec<Event>) -> Handle {
+    fn join_queue(&mut self, acquire: &Acquire, position: u64, events: &mut Vec<Event>) -> Handle {
         let (since, wait, last_contact) = (self.counters.now, acquire.wait, self.counters.revision);
         let phase = Phase::Waiting { since, wait, last_contact, is_disconnected: false };
         let handle = self.add_claim(acquire, phase, None);
         let claim = self.claims.get(handle);
         // The event reuses the command's revision, because joining the queue is the command's
         // direct effect.
-        let kind = EventKind::Queued { place, ttl: claim.current_ttl() };
+        let kind = EventKind::Queued { position, ttl: claim.current_ttl() };
         events.push(self.event(claim.age, claim, kind));
         handle
     }
@@ -603,9 +603,9 @@ impl LeaseState {
     #[inline(always)]
     pub(crate) fn answer(&self, handle: Handle) -> ClaimAnswer {
         let claim = self.claims.get(handle);
-        let standing = match claim.phase {
-            Phase::Waiting { .. } => Standing::Waiting { place: self.claims.place(claim) },
-            Phase::Held { token, .. } => Standing::Held { token },
+        let state = match claim.phase {
+            Phase::Waiting { .. } => ClaimState::Waiting { position: self.claims.position(claim) },
+            Phase::Held { token, .. } => ClaimState::Held { token },
             Phase::InLockDelay { .. } => unreachable!("no client knows a claim in lock-delay"),
         };
         ClaimAnswer {
@@ -615,7 +615,7 @@ impl LeaseState {
             ttl: claim.current_ttl(),
             kind: claim.kind(),
             slot: claim.slot(),
-            standing,
+            state,
             valid_for_ms: claim.deadline.since_ms(self.counters.now),
             proof: None,
             is_foreign: false,

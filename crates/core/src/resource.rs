@@ -65,8 +65,8 @@ impl Resource {
     }
 
     /// Position of a waiting claim in the queue; 1 is next.
-    pub(crate) fn place(&self, age: Revision) -> Option<u64> {
-        self.contention.as_ref()?.queue.place(age)
+    pub(crate) fn position(&self, age: Revision) -> Option<u64> {
+        self.contention.as_ref()?.queue.position(age)
     }
 
     fn holders(&self) -> Option<&Holders> {

@@ -7,8 +7,8 @@ use leasehold_access::{BadRules, Grant, GrantKeys, Permission, Rules, Scope};
 use leasehold_api::pb::store::v1::WriteRequest;
 use leasehold_net::{CLUSTER_ID_HEADER, LoadError, Reloadable};
 use leasehold_types::{
-    AccessRefusal, BadField, CLUSTER_ID_BYTES_MAX, ClaimAnswer, ClusterId, FencingToken,
-    GrantProof, LeaseKind, RequestId, ResourceName, Standing,
+    AccessRefusal, BadField, CLUSTER_ID_BYTES_MAX, ClaimAnswer, ClaimState, ClusterId,
+    FencingToken, GrantProof, LeaseKind, RequestId, ResourceName,
 };
 use tonic::Request;
 
@@ -57,7 +57,7 @@ impl Protection {
     /// Adds the proof to a lease that a node grants. The proof is omitted unless the client has
     /// presented the request id.
     pub fn prove(&self, cluster_id: Option<&ClusterId>, claim: &mut ClaimAnswer) {
-        if let Standing::Held { token } = claim.standing
+        if let ClaimState::Held { token } = claim.state
             && claim.request != RequestId::HIDDEN
         {
             claim.proof = self.proof(cluster_id, || claim.fenced_as(), token, claim.kind);

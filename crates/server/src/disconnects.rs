@@ -12,7 +12,7 @@ use leasehold_core::{Answer, Command, Outcome};
 use leasehold_host::CallInfo;
 use leasehold_limits::{NodeLimits, Quota};
 use leasehold_raft::Node;
-use leasehold_types::{RequestId, Revision, Standing};
+use leasehold_types::{ClaimState, RequestId, Revision};
 use tokio_util::sync::CancellationToken;
 
 /// The time that a live client needs to send its next poll to another node on a fast network.
@@ -34,7 +34,7 @@ pub(crate) fn waiters_in(outcome: &Outcome) -> impl Iterator<Item = Waiter> {
         _ => (None, &[][..]),
     };
     let claims = one.into_iter().chain(renewed.iter().flatten());
-    let waiting = claims.filter(|claim| matches!(claim.standing, Standing::Waiting { .. }));
+    let waiting = claims.filter(|claim| matches!(claim.state, ClaimState::Waiting { .. }));
     waiting.map(|claim| (claim.request, outcome.last_revision))
 }
 

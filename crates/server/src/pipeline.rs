@@ -19,8 +19,8 @@ use leasehold_core::{Answer, Command, Outcome, Settings};
 use leasehold_host::{Context, Monitor, Protection};
 use leasehold_raft::{Node, Proposal};
 use leasehold_types::{
-    AccessRefusal, BadField, ClaimAnswer, ConnectionTag, Fault, HIDDEN_NAME, Holder, Name, Refusal,
-    RequestId, ResourceName, Standing,
+    AccessRefusal, BadField, ClaimAnswer, ClaimState, ConnectionTag, Fault, HIDDEN_NAME, Holder,
+    Name, Refusal, RequestId, ResourceName,
 };
 use parking_lot::Mutex;
 use tokio::sync::watch::Receiver;
@@ -199,7 +199,7 @@ impl Pipeline {
         {
             // A session needs the last revision of each waiting claim, to mark it as disconnected.
             let claims = claims_in(&mut outcome.answer);
-            let waiting = claims.filter(|(_, it)| matches!(it.standing, Standing::Waiting { .. }));
+            let waiting = claims.filter(|(_, it)| matches!(it.state, ClaimState::Waiting { .. }));
             waiting.for_each(|(at, claim)| on_claim(claim, at >= by_token));
             return Err(fault.into());
         }
@@ -207,7 +207,7 @@ impl Pipeline {
         let revision = outcome.last_revision;
         for (at, claim) in claims_in(&mut outcome.answer) {
             on_claim(claim, at >= by_token);
-            if matches!(claim.standing, Standing::Waiting { .. }) {
+            if matches!(claim.state, ClaimState::Waiting { .. }) {
                 self.block_if_forbidden(context, &claim.resource, (claim.request, revision));
             }
             if at < by_token {

@@ -64,7 +64,7 @@ pub struct ClaimAnswer {
     /// The number of the slot, if the claim holds one.
     pub slot: Option<u32>,
     /// Waiting or held.
-    pub standing: Standing,
+    pub state: ClaimState,
     /// The time left until the claim's deadline when this request was applied, in ms. The claim
     /// lasts at least this long, counted from just before the client sent the request.
     pub valid_for_ms: u64,
@@ -90,11 +90,11 @@ impl ClaimAnswer {
 
 /// Whether a claim waits or is held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum ClaimState {
     /// In the resource's queue.
     Waiting {
         /// The position in the queue; 1 is next.
-        place: u64,
+        position: u64,
     },
     /// Held: a lease.
     Held {
@@ -162,7 +162,7 @@ pub enum EventKind {
     /// The claim joined the queue.
     Queued {
         /// The initial position in the queue; 1 is next.
-        place: u64,
+        position: u64,
         /// The effective ttl.
         ttl: LeaseTtl,
     },

@@ -35,7 +35,7 @@ mod worker_note;
 pub use bad_field::{BadField, within};
 pub use caller::{Caller, ConnectionTag, Source};
 pub use causes::with_causes;
-pub use claim::{Acquire, ClaimAnswer, Event, EventDetails, EventKind, Renew, Standing};
+pub use claim::{Acquire, ClaimAnswer, ClaimState, Event, EventDetails, EventKind, Renew};
 pub use fault::Fault;
 pub use limit_reached::{LimitReached, share_of};
 pub use members::{Address, NodeId};

@@ -203,11 +203,11 @@ table! {
         /// The store's disk has no room for the write. Reads and deletes still work.
         ///
         /// Enlarge the disk, or delete a few megabytes of values.
-        #[error("the store's disk is full: this write needs {needed} free bytes; delete some \
+        #[error("the store's disk is full: this write needs {needed_bytes} free bytes; delete some \
                  values, or free some space in {directory}")]
         DiskFull {
             /// An upper bound of the disk space that the write needs, in bytes.
-            needed: u64,
+            needed_bytes: u64,
             /// The store's data directory.
             directory: String,
         } => "DISK_FULL", ResourceExhausted, OTHER, NOT_APPLIED, NEVER;
@@ -221,24 +221,24 @@ table! {
         /// The events after this revision have been compacted.
         ///
         /// List the resources, and then watch from the list's revision.
-        #[error("events after revision {asked} are no longer kept (oldest: {oldest}); list the \
+        #[error("events after revision {asked} are no longer kept (oldest: {oldest_revision}); list the \
                  resources, then watch from the list's revision")]
         NotRetained {
             /// The requested revision.
             asked: u64,
             /// The smallest `after_revision` that can still be served.
-            oldest: u64,
+            oldest_revision: u64,
         } => "REVISION_NOT_RETAINED", OutOfRange, OTHER, NOT_APPLIED, NEVER;
         /// The cluster has not reached this revision, which is probably from another cluster.
         ///
         /// List the resources, and then watch from the list's revision.
-        #[error("revision {asked} is in the future: the cluster is at revision {current}; list the \
+        #[error("revision {asked} is in the future: the cluster is at revision {current_revision}; list the \
                  resources, then watch from the list's revision")]
         InFuture {
             /// The requested revision.
             asked: u64,
             /// The cluster's revision.
-            current: u64,
+            current_revision: u64,
         } => "REVISION_IN_FUTURE", OutOfRange, OTHER, NOT_APPLIED, NEVER;
     }
 }

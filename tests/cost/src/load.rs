@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use leasehold_api::duration_from_std;
-use leasehold_api::pb::lease::v1::claim::Standing;
+use leasehold_api::pb::lease::v1::claim::State;
 use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
 use leasehold_api::pb::lease::v1::session_request::Command;
 use leasehold_api::pb::lease::v1::session_response::Message;
@@ -126,7 +126,7 @@ async fn call(mut client: LeaseServiceClient<Channel>, command: Command) -> Outc
         Command::Acquire(request) => {
             let pb::AcquireResponse { lease, revision, .. } =
                 client.acquire(*request).await?.into_inner();
-            let claim = Some(pb::Claim { standing: lease.map(Box::new).map(Standing::Lease) });
+            let claim = Some(pb::Claim { state: lease.map(Box::new).map(State::Lease) });
             Message::Acquired(pb::SessionAcquired { claim, revision })
         }
         Command::Renew(request) => Message::Renewed(client.renew(request).await?.into_inner()),
@@ -147,8 +147,8 @@ fn lease_in(answer: Message) -> Outcome<Option<pb::Lease>> {
         },
         _ => None,
     };
-    match claim.and_then(|claim| claim.standing.clone()) {
-        Some(Standing::Lease(lease)) => Ok(Some(*lease)),
+    match claim.and_then(|claim| claim.state.clone()) {
+        Some(State::Lease(lease)) => Ok(Some(*lease)),
         _ => Err(format!("a request has failed: {answer:?}").into()),
     }
 }

@@ -96,7 +96,7 @@ fn to_record(event: &pb::Event, received: Duration) -> Record {
     Record::Event(Event {
         client: CLIENT.into(),
         resource: event.resource.clone(),
-        request_id: format!("{:016x}", event.claim),
+        request_id: format!("{:016x}", event.claim_id),
         event: match event.kind() {
             pb::EventKind::Granted => EventKind::Granted,
             pb::EventKind::Queued => EventKind::Queued,

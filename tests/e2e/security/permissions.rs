@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use leasehold_api::claim_number;
+use leasehold_api::claim_id;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
 use leasehold_api::pb::store::v1::store_service_client::StoreServiceClient;
@@ -110,7 +110,7 @@ async fn a_token_is_public_but_a_request_id_is_a_secret_credential() {
             break event;
         }
     };
-    assert_eq!((event.request_id.len(), event.claim), (0, claim_number(&request.request_id)));
+    assert_eq!((event.request_id.len(), event.claim_id), (0, claim_id(&request.request_id)));
     let got = bob.get(pb::GetRequest { resource: "jobs/a".into() }).await.unwrap().into_inner();
     let seen = got.state.unwrap().lease.unwrap();
     assert_eq!((seen.token, seen.request_id.len(), seen.proof.len()), (lease.token, 0, 0));
@@ -148,7 +148,7 @@ async fn a_token_is_public_but_a_request_id_is_a_secret_credential() {
     for renewed in [ann.renew(both).await.unwrap().into_inner(), on_session] {
         let secrets = renewed.results.into_iter().map(|result| match result.result {
             Some(pb::renew_result::Result::Claim(pb::Claim {
-                standing: Some(pb::claim::Standing::Lease(mine)),
+                state: Some(pb::claim::State::Lease(mine)),
                 ..
             })) => (mine.request_id, mine.proof),
             other => panic!("{other:?}"),

@@ -16,8 +16,8 @@ use leasehold_client::fuzz::{ClaimEvent, ClaimKey, Claims, Command, PushedGrant,
 use leasehold_client::internal::Random;
 use leasehold_clock::Reading;
 use leasehold_types::{
-    Acquire, BadField, Caller, ClaimAnswer, EndReason, Fault, FencingToken, HeldBy, Holder,
-    LeaseTtl, Refusal, RequestId, ResourceName, Standing, WaitLimit,
+    Acquire, BadField, Caller, ClaimAnswer, ClaimState, EndReason, Fault, FencingToken, HeldBy,
+    Holder, LeaseTtl, Refusal, RequestId, ResourceName, WaitLimit,
 };
 
 use crate::input::value;
@@ -284,7 +284,7 @@ impl Harness {
         let valid_for = Duration::from_millis(claim.valid_for_ms);
         if claim.request == request {
             self.proofs.entry(claim.resource.clone()).or_default().push((sent, valid_for));
-            if let (true, Standing::Held { token }) = (is_held(&claim), claim.standing) {
+            if let (true, ClaimState::Held { token }) = (is_held(&claim), claim.state) {
                 self.tokens.insert((claim.resource.clone(), token));
             }
         }
@@ -292,14 +292,14 @@ impl Harness {
     }
 
     fn claim(&self, item: &Item, request: RequestId) -> Result<ClaimAnswer, Problem> {
-        let held = |token: u8| Standing::Held { token: token_of(token) };
-        let (standing, valid_for_ms, other) = match item {
+        let held = |token: u8| ClaimState::Held { token: token_of(token) };
+        let (state, valid_for_ms, other) = match item {
             Item::Held { token, valid_for, other_request } => {
                 (held(*token), *valid_for, *other_request)
             }
             Item::Short { token, valid_for } => (held(*token), u64::from(*valid_for), false),
             Item::Waiting { valid_for } => {
-                (Standing::Waiting { place: 1 }, u64::from(*valid_for), false)
+                (ClaimState::Waiting { position: 1 }, u64::from(*valid_for), false)
             }
             Item::Failed(error) => return Err(problem(*error)),
         };
@@ -312,7 +312,7 @@ impl Harness {
             holder,
             request,
             ttl,
-            standing,
+            state,
             valid_for_ms,
             proof: None,
             kind: Default::default(),

@@ -10,7 +10,7 @@ use leasehold_api::{
     duration_from_std, max_commit_delay_from_wire, renew_from_wire,
 };
 use leasehold_client::fuzz::{Command, NodeMessage, Reply, node_message, request};
-use leasehold_types::{Caller, ClaimAnswer, Fault, Refusal, Standing};
+use leasehold_types::{Caller, ClaimAnswer, ClaimState, Fault, Refusal};
 
 use crate::lease_requests::read;
 
@@ -157,5 +157,5 @@ fn check_problem_round_trip(problem: &Problem) {
 
 /// Whether the response says that the claim is held.
 pub(crate) fn is_held(claim: &ClaimAnswer) -> bool {
-    matches!(claim.standing, Standing::Held { .. })
+    matches!(claim.state, ClaimState::Held { .. })
 }

@@ -1,6 +1,6 @@
 //! Checks the result of a log entry: first its events in their order, then its responses.
 
-use leasehold_core::{Answer, Event, EventKind, Standing};
+use leasehold_core::{Answer, ClaimState, Event, EventKind};
 use leasehold_types::{EndReason, Refusal};
 
 use crate::config::Config;
@@ -138,7 +138,7 @@ fn check_response(world: &mut SystemState, request: u8, answer: &Answer) {
         Answer::Renewed(items) => items.first().and_then(|item| item.as_ref().ok()),
         _ => None,
     };
-    if let Some(Standing::Held { token }) = claim.map(|claim| claim.standing) {
+    if let Some(ClaimState::Held { token }) = claim.map(|claim| claim.state) {
         let granted = world.ghost.request_mut(request).token;
         world.ghost.flag_if(granted == 0, Violation::AnsweredWithoutEffect);
         world.ghost.flag_if(granted != 0 && granted != token.get(), Violation::TokenDiffers);

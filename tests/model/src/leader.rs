@@ -1,6 +1,6 @@
 //! The leader: elections, timestamps and the log.
 
-use leasehold_core::{Answer, ClaimAnswer, Command, EventKind, Standing};
+use leasehold_core::{Answer, ClaimAnswer, ClaimState, Command, EventKind};
 use leasehold_types::Refusal;
 
 use crate::checks::check_entry;
@@ -315,9 +315,9 @@ fn reply(config: &Config, request: &Message, answer: &Answer) -> Reply {
 }
 
 fn status_reply(claim: &ClaimAnswer, valid_for_ms: u64) -> Reply {
-    match claim.standing {
-        Standing::Waiting { .. } => Reply::Waiting,
-        Standing::Held { token } => Reply::Held { token: token.get(), valid_for_ms },
+    match claim.state {
+        ClaimState::Waiting { .. } => Reply::Waiting,
+        ClaimState::Held { token } => Reply::Held { token: token.get(), valid_for_ms },
     }
 }
 

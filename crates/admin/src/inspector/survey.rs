@@ -18,7 +18,7 @@ use leasehold_api::pb::store::v1::store_service_client::StoreServiceClient;
 use leasehold_client::internal::find_conflict;
 use leasehold_client::{Error as RequestError, StoreStatus};
 use leasehold_net::Channel;
-use leasehold_types::{ClaimAnswer, Fault, Standing};
+use leasehold_types::{ClaimAnswer, ClaimState, Fault};
 use tokio::time::Instant;
 use tonic::{Response, Status};
 
@@ -274,7 +274,7 @@ impl Inspector {
         });
         let collect = lookups.buffered(LOOKUPS_MAX).for_each(|(status, name, token, mark)| {
             let is_refused = |lease: &ClaimAnswer| {
-                matches!(lease.standing, Standing::Held { token: own } if own.get() == token)
+                matches!(lease.state, ClaimState::Held { token: own } if own.get() == token)
                     && !lease.is_revoked
             };
             match status.map(|status| status.lease.filter(is_refused)) {

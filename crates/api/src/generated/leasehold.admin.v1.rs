@@ -199,7 +199,7 @@ pub struct PingResponse {
     pub error: ::prost::alloc::string::String,
     /// Whether this node refuses the member's responses, because the member runs on an old copy of its disk.
     #[prost(bool, tag = "3")]
-    pub is_refused: bool,
+    pub has_old_disk: bool,
     /// The members that do not answer the probes of the called member.
     #[prost(uint64, repeated, tag = "4")]
     pub unreachable_node_ids: ::prost::alloc::vec::Vec<u64>,

@@ -494,7 +494,7 @@ pub struct Waiting {
     pub resource: ::prost::alloc::string::String,
     /// Position in the queue; 1 is next.
     #[prost(uint64, tag = "2")]
-    pub place: u64,
+    pub position: u64,
     /// `holder` from the Acquire request.
     #[prost(string, tag = "3")]
     pub holder: ::prost::alloc::string::String,
@@ -527,13 +527,13 @@ pub struct Waiting {
 /// A live claim: it is held, or it waits.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Claim {
-    #[prost(oneof = "claim::Standing", tags = "1, 2")]
-    pub standing: ::core::option::Option<claim::Standing>,
+    #[prost(oneof = "claim::State", tags = "1, 2")]
+    pub state: ::core::option::Option<claim::State>,
 }
 /// Nested message and enum types in `Claim`.
 pub mod claim {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
-    pub enum Standing {
+    pub enum State {
         /// If the claim is held.
         #[prost(message, tag = "1")]
         Lease(::prost::alloc::boxed::Box<super::Lease>),
@@ -770,7 +770,7 @@ pub struct ResourceState {
     pub queue_length: u64,
     /// Number of leases.
     #[prost(uint64, tag = "5")]
-    pub holders: u64,
+    pub holder_count: u64,
     /// The leases after the oldest one, at most 100. Only in responses to Get.
     #[prost(message, repeated, tag = "6")]
     pub other_leases: ::prost::alloc::vec::Vec<Lease>,
@@ -779,7 +779,7 @@ pub struct ResourceState {
     pub queue: ::prost::alloc::vec::Vec<Waiting>,
     /// Number of leases that have ended and whose lock-delay still blocks the resource or a slot.
     #[prost(uint64, tag = "8")]
-    pub in_lock_delay: u64,
+    pub lock_delay_count: u64,
     /// Lease time until the first of these lock-delays ends. Absent if there is none.
     #[prost(message, optional, tag = "9")]
     pub lock_delay_ends_in: ::core::option::Option<::prost_types::Duration>,
@@ -879,7 +879,7 @@ pub struct WatchRequest {
     #[prost(string, tag = "1")]
     pub prefix: ::prost::alloc::string::String,
     /// Sends the events after this revision. Absent: sends events from now on. If the node no longer keeps the events, it refuses
-    /// with REVISION_NOT_RETAINED (metadata: `oldest`, the smallest revision allowed). The same applies to a revision from before
+    /// with REVISION_NOT_RETAINED (metadata: `oldest_revision`, the smallest one allowed). The same applies to a revision from before
     /// a restore. Then call List, and watch from the revision that it returns.
     #[prost(uint64, optional, tag = "2")]
     pub after_revision: ::core::option::Option<u64>,
@@ -925,7 +925,7 @@ pub struct Event {
     /// The public id of the claim: the first 8 bytes of the SHA-256 of its request id, big-endian. Clients recognise their own
     /// claims by it.
     #[prost(fixed64, tag = "8")]
-    pub claim: u64,
+    pub claim_id: u64,
     /// Whether the claim is exclusive, shared or for a slot.
     #[prost(enumeration = "LeaseKind", tag = "9")]
     pub lease_kind: i32,

@@ -326,8 +326,8 @@ pub struct ResetMarkRequest {
     pub resource: ::prost::alloc::string::String,
     /// The mark to reset. The call is refused if the resource's current mark differs.
     #[prost(message, optional, tag = "2")]
-    pub from: ::core::option::Option<Mark>,
-    /// The token of the operator's lease. It must have been granted after `from` and `mark_resets` were read.
+    pub expected_mark: ::core::option::Option<Mark>,
+    /// The token of the operator's lease. It must have been granted after `expected_mark` and `mark_resets` were read.
     #[prost(uint64, tag = "3")]
     pub token: u64,
     /// `StatusResponse.mark_resets`. The call is refused if marks were reset since then, so that a delayed call can never
@@ -342,7 +342,7 @@ pub struct LowerFloorRequest {
     /// The larger of `floor` and `highest_prefix_floor` in StatusResponse. Only the floors with exactly this value are lowered,
     /// because a prune may have set others since. Repeat the procedure if several floors are too high.
     #[prost(uint64, tag = "1")]
-    pub from: u64,
+    pub expected_floor: u64,
     /// The cluster's next token. It must have been read after the store's status.
     #[prost(uint64, tag = "2")]
     pub token: u64,

@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use leasehold_api::pb::lease::v1::claim::Standing;
+use leasehold_api::pb::lease::v1::claim;
 use leasehold_api::pb::lease::v1::session_request::Command;
 use leasehold_api::pb::lease::v1::session_response::Message;
 use leasehold_api::pb::lease::v1::{
@@ -73,9 +73,9 @@ impl Session {
             self.shared.state.lock().waiting.insert(request.clone(), waiting);
         }
         let outcome = match self.send_command(Command::Acquire(Box::new(ask.into_wire()))).await {
-            Ok(Message::Acquired(answer)) => match answer.claim.and_then(|claim| claim.standing) {
-                Some(Standing::Lease(lease)) => Ok(lease.token),
-                Some(Standing::Waiting(_)) => {
+            Ok(Message::Acquired(answer)) => match answer.claim.and_then(|claim| claim.state) {
+                Some(claim::State::Lease(lease)) => Ok(lease.token),
+                Some(claim::State::Waiting(_)) => {
                     if let Some(waiting) = self.shared.state.lock().waiting.get_mut(&request) {
                         waiting.answered = true;
                     }

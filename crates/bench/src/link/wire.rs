@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold_api::pb::lease::v1::claim::Standing;
+use leasehold_api::pb::lease::v1::claim::State;
 use leasehold_api::pb::lease::v1::renew_result::Result as Item;
 use leasehold_api::pb::lease::v1::{AcquireRequest, Claim, Lease, RenewResponse, RenewResult};
 use leasehold_api::{Problem, duration_from_std, std_from_duration};
@@ -54,7 +54,7 @@ impl From<RenewResponse> for RenewSummary {
 /// The renewed lease. `None` if the renewal was refused, or if the claim is still waiting.
 pub(super) fn renewed_lease(item: RenewResult) -> Option<Lease> {
     match item.result? {
-        Item::Claim(Claim { standing: Some(Standing::Lease(lease)) }) => Some(*lease),
+        Item::Claim(Claim { state: Some(State::Lease(lease)) }) => Some(*lease),
         _ => None,
     }
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use leasehold_api::claim_number;
+use leasehold_api::claim_id;
 use leasehold_client::WatchEventKind;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -47,7 +47,7 @@ pub(super) async fn run(run: &Run) -> Result<Vec<Row>, Error> {
         async move {
             while let Some(Ok(event)) = watch.next().await {
                 let WatchEventKind::Granted { .. } = event.kind else { continue };
-                let Some(sent) = grants.sent.lock().get(&event.claim).copied() else { continue };
+                let Some(sent) = grants.sent.lock().get(&event.claim_id).copied() else { continue };
                 recorder.record("event", OK, sent, clock.now() - sent);
                 grants.reported.send_modify(|count| *count += 1);
             }
@@ -59,7 +59,7 @@ pub(super) async fn run(run: &Run) -> Result<Vec<Row>, Error> {
         async move {
             while let Some(due) = load.next(1).await {
                 let ask = client.requests.next(&resource.name, Duration::ZERO);
-                let (claim, sent) = (claim_number(&ask.request), client.clock.now());
+                let (claim, sent) = (claim_id(&ask.request), client.clock.now());
                 if window.contains(&sent) {
                     grants.sent.lock().insert(claim, sent);
                 }

@@ -235,7 +235,7 @@ impl ClaimArgs {
         {
             let held_for = format_duration(status.held_for.unwrap_or_default());
             let why = match (status.lease, status.lock_delay_ends_in) {
-                _ if status.holders > 1 => format!("{} clients hold it", status.holders),
+                _ if status.holder_count > 1 => format!("{} clients hold it", status.holder_count),
                 (Some(lease), _) => format!("{} has held it for {held_for}", lease.holder),
                 (None, Some(left)) => {
                     format!("its lock-delay lasts another {}", format_duration(left))

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use leasehold_client::{ResourceStatus, WaitingStatus};
 use leasehold_types::{
-    ClaimAnswer, LeaseInLockDelay, LeaseKind, Note, PrincipalName, SlotMap, Standing,
+    ClaimAnswer, ClaimState, LeaseInLockDelay, LeaseKind, Note, PrincipalName, SlotMap,
 };
 use serde::Serialize;
 
@@ -25,7 +25,7 @@ use crate::output::{Format, Show, format_duration, ms, say};
 /// A holder of several slots, such as a worker with its shards, gets one line with the slot count.
 /// Another line lists the slots without an owner. NAME#3 shows slot 3 alone.
 ///
-/// JSON: resource, held, holders, queue_length, in_lock_delay, lock_delay_ends_in_ms, held_for_ms,
+/// JSON: resource, held, holder_count, queue_length, lock_delay_count, lock_delay_ends_in_ms, held_for_ms,
 /// and these fields of the oldest lease: token, holder, principal, ttl_ms, ends_in_ms, revoked,
 /// kind, slot, slots and note; null for none. The lists other_leases, lock_delays and queue have at
 /// most 100 claims each. Claims in the queue also have waited_for_ms and disconnected. slot_map has
@@ -127,9 +127,9 @@ impl ClaimColumns {
     }
 
     fn new(claim: &ClaimAnswer, note: &Note, principal: &PrincipalName) -> Self {
-        let token = match claim.standing {
-            Standing::Held { token } => Some(token.get()),
-            Standing::Waiting { .. } => None,
+        let token = match claim.state {
+            ClaimState::Held { token } => Some(token.get()),
+            ClaimState::Waiting { .. } => None,
         };
         Self {
             token,
@@ -154,8 +154,8 @@ pub(super) struct Resource {
     lease: ClaimColumns,
     held_for_ms: Option<u64>,
     queue_length: u64,
-    holders: u64,
-    in_lock_delay: u64,
+    holder_count: u64,
+    lock_delay_count: u64,
     lock_delay_ends_in_ms: Option<u64>,
 }
 
@@ -172,8 +172,8 @@ impl From<&ResourceStatus> for Resource {
             },
             held_for_ms: status.held_for.map(ms),
             queue_length: status.queue_length,
-            holders: status.holders,
-            in_lock_delay: status.in_lock_delay,
+            holder_count: status.holder_count,
+            lock_delay_count: status.lock_delay_count,
             lock_delay_ends_in_ms: status.lock_delay_ends_in.map(ms),
         }
     }
@@ -336,7 +336,9 @@ impl Show for ResourceDetails {
 
 pub(crate) async fn run(common: &Common, args: &GetArgs) -> Result<Exit, Failure> {
     let status = common.client()?.get(&args.name).await?;
-    let ResourceStatus { other_leases, queue, holders, queue_length, in_lock_delay, .. } = &status;
+    let ResourceStatus {
+        other_leases, queue, holder_count, queue_length, lock_delay_count, ..
+    } = &status;
     let details = ResourceDetails {
         resource: Resource::from(&status),
         lock_delays: status.lock_delays.iter().map(ClaimColumns::from_lock_delay).collect(),
@@ -352,13 +354,13 @@ pub(crate) async fn run(common: &Common, args: &GetArgs) -> Result<Exit, Failure
         Some(map) => map.holders.values().map(Vec::len).sum(),
         None => other_leases.len() + 1,
     };
-    let is_cut = *holders > shown as u64
+    let is_cut = *holder_count > shown as u64
         || *queue_length > queue.len() as u64
-        || *in_lock_delay > status.lock_delays.len() as u64;
+        || *lock_delay_count > status.lock_delays.len() as u64;
     if is_cut && common.output == Format::Text {
         say(&format!(
-            "leasehold: the output is truncated; the resource has {holders} leases, \
-             {in_lock_delay} lock-delays and {queue_length} waiting claims"
+            "leasehold: the output is truncated; the resource has {holder_count} leases, \
+             {lock_delay_count} lock-delays and {queue_length} waiting claims"
         ));
     }
     Ok(Exit::Done)

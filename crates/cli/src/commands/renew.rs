@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use leasehold_client::Error;
-use leasehold_types::{Fault, Standing, resource_of_slot};
+use leasehold_types::{ClaimState, Fault, resource_of_slot};
 use serde::Serialize;
 
 use super::lease_key::{LeaseArgs, LeaseKey};
@@ -52,10 +52,10 @@ pub(crate) async fn run(common: &Common, args: &RenewArgs) -> Result<Exit, Failu
     if let LeaseKey::Token(token) = key
         && let Some(status) = ignore_cluster_conflict(client.get(name).await)?
     {
-        let shows_all = status.holders <= status.other_leases.len() as u64 + 1;
+        let shows_all = status.holder_count <= status.other_leases.len() as u64 + 1;
         let mut leases =
             status.lease.iter().chain(status.other_leases.iter().map(|other| &other.lease));
-        if shows_all && !leases.any(|lease| lease.standing == Standing::Held { token }) {
+        if shows_all && !leases.any(|lease| lease.state == ClaimState::Held { token }) {
             return Err(Failure::lease_lost(format!(
                 "token {token} does not hold {name}: its lease has ended, or the token is for \
                  another resource"
@@ -63,7 +63,7 @@ pub(crate) async fn run(common: &Common, args: &RenewArgs) -> Result<Exit, Failu
         }
     }
     let claim = key.renew(&client, name).await??;
-    let Standing::Held { token } = claim.standing else {
+    let ClaimState::Held { token } = claim.state else {
         return Err(Failure::other(format!(
             "this claim does not hold {name}: it is still waiting in the queue"
         )));

@@ -19,7 +19,7 @@ use crate::signals;
 ///
 /// Text: time, revision, event, resource, token and holder, separated by tabs; "-" stands for none.
 /// The time is when the event happened, by the clock of a lease node. Kind and note follow, as in
-/// `get`. JSON: time, revision, event, resource, token, holder, claim, ttl_ms, kind, slot, slots,
+/// `get`. JSON: time, revision, event, resource, token, holder, claim_id, ttl_ms, kind, slot, slots,
 /// note; null for none.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
@@ -44,7 +44,7 @@ struct EventLine {
     resource: String,
     token: Option<u64>,
     holder: String,
-    claim: String,
+    claim_id: String,
     ttl_ms: Option<u64>,
     #[serde(flatten)]
     terms: KindAndNote,
@@ -71,7 +71,7 @@ impl From<WatchEvent> for EventLine {
             resource: happened.resource.to_string(),
             token: token.map(|token| token.get()),
             holder: happened.holder.to_string(),
-            claim: format!("{:016x}", happened.claim),
+            claim_id: format!("{:016x}", happened.claim_id),
             ttl_ms: ttl.map(ms),
             terms: KindAndNote::new(happened.lease_kind, happened.slot, &happened.note),
         }

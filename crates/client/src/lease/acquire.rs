@@ -5,8 +5,8 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use leasehold_types::{
-    Acquire, BadField, Caller, ClaimOptions, HoldTime, Holder, LeaseKind, LeaseTtl, LockDelay,
-    Note, Refusal, RequestId, ResourceName, SlotCount, Standing, WaitLimit,
+    Acquire, BadField, Caller, ClaimOptions, ClaimState, HoldTime, Holder, LeaseKind, LeaseTtl,
+    LockDelay, Note, Refusal, RequestId, ResourceName, SlotCount, WaitLimit,
 };
 use tokio::sync::oneshot;
 
@@ -244,9 +244,9 @@ impl<T> AcquireBuilder<T> {
             resource: resource.to_owned(),
             wait: self.wait,
             lock_delay_ends_in: status.as_ref().and_then(|status| status.lock_delay_ends_in),
-            holder: status.and_then(|status| status.lease).and_then(|lease| match lease.standing {
-                Standing::Held { token } => Some((lease.holder, token)),
-                Standing::Waiting { .. } => None,
+            holder: status.and_then(|status| status.lease).and_then(|lease| match lease.state {
+                ClaimState::Held { token } => Some((lease.holder, token)),
+                ClaimState::Waiting { .. } => None,
             }),
             is_same_client: self.client.holds(resource).await,
         }))

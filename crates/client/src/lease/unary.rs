@@ -59,13 +59,13 @@ pub struct ResourceStatus {
     /// Number of claims that wait for the resource.
     pub queue_length: u64,
     /// Number of leases.
-    pub holders: u64,
+    pub holder_count: u64,
     /// The leases after the oldest one, at most 100. Empty in a [`Listing`].
     pub other_leases: Vec<LeaseStatus>,
     /// The first claims in the queue, at most 100. Empty in a [`Listing`].
     pub queue: Vec<WaitingStatus>,
     /// Number of lock-delays that block the resource or one of its slots.
-    pub in_lock_delay: u64,
+    pub lock_delay_count: u64,
     /// The time until the first of these lock-delays ends.
     pub lock_delay_ends_in: Option<Duration>,
     /// The lock-delays that end first, at most 100. Empty in a [`Listing`].
@@ -342,7 +342,7 @@ fn resource_status(state: pb::ResourceState) -> Result<ResourceStatus, BadField>
     let waiting = |claim: pb::Waiting| {
         let principal = PrincipalName::new(&claim.principal)?;
         let waited_for = duration("waited_for", claim.waited_for)?.unwrap_or_default();
-        let claim = pb::Claim { standing: Some(pb::claim::Standing::Waiting(Box::new(claim))) };
+        let claim = pb::Claim { state: Some(pb::claim::State::Waiting(Box::new(claim))) };
         answer_from_claim(&claim).map(|claim| WaitingStatus { claim, principal, waited_for })
     };
     let lock_delay = |lease: &pb::LeaseInLockDelay| {
@@ -362,11 +362,11 @@ fn resource_status(state: pb::ResourceState) -> Result<ResourceStatus, BadField>
         principal: PrincipalName::new(&state.principal)?,
         held_for: duration("held_for", state.held_for)?,
         queue_length: state.queue_length,
-        holders: state.holders,
+        holder_count: state.holder_count,
         slot_map: state.slot_map.map(SlotMap::try_from).transpose()?,
         other_leases: state.other_leases.iter().map(other).collect::<Result<_, BadField>>()?,
         queue: state.queue.into_iter().map(waiting).collect::<Result<_, _>>()?,
-        in_lock_delay: state.in_lock_delay,
+        lock_delay_count: state.lock_delay_count,
         lock_delays: state.lock_delays.iter().map(lock_delay).collect::<Result<_, BadField>>()?,
         lock_delay_ends_in: duration("lock_delay_ends_in", state.lock_delay_ends_in)?,
     })

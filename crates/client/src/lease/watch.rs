@@ -36,8 +36,8 @@ pub struct WatchEvent {
     pub resource: ResourceName,
     /// The human-readable holder name.
     pub holder: Holder,
-    /// The claim's public number, which is the same in all its events.
-    pub claim: u64,
+    /// The claim's public id, which is the same in all its events.
+    pub claim_id: u64,
     /// The kind of claim: exclusive, shared or slot.
     pub lease_kind: LeaseKind,
     /// The slot number, if the claim holds or held one.
@@ -290,7 +290,7 @@ fn closed() -> Error {
 
 /// Converts an event. `None` if a newer server has added its kind.
 fn event(raw: pb::Event) -> Result<Option<WatchEvent>, BadField> {
-    let pb::Event { revision, kind, resource, holder, token, ttl, claim, .. } = raw;
+    let pb::Event { revision, kind, resource, holder, token, ttl, claim_id, .. } = raw;
     let token = FencingToken::new(token);
     let held = || token.ok_or_else(|| BadField::new("token", "0", "1 or more"));
     let ttl = || match &ttl {
@@ -316,7 +316,7 @@ fn event(raw: pb::Event) -> Result<Option<WatchEvent>, BadField> {
         kind,
         resource: ResourceName::new(&resource)?,
         holder: Holder::new(&holder)?,
-        claim,
+        claim_id,
         lease_kind: kind_from_response(raw.lease_kind, raw.slots)?,
         slot: raw.slot,
         note: Note::new(&raw.note)?,

@@ -6,7 +6,7 @@ use std::ops::Deref;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use leasehold_types::{FencingToken, Holder, LeaseKind, Note, Standing, resource_of_slot};
+use leasehold_types::{ClaimState, FencingToken, Holder, LeaseKind, Note, resource_of_slot};
 
 use crate::error::Error;
 use crate::lease::acquire::AcquireBuilder;
@@ -221,8 +221,8 @@ impl Observer {
         let (status, revision) = self.client.get_with_revision(&self.name).await?;
         let watch = self.client.start_watch(&self.name, true, Some(revision), OnOutage::End);
         self.watch = Some(watch.await?);
-        Ok(status.lease.and_then(|lease| match lease.standing {
-            Standing::Held { token } if leads(lease.kind) => {
+        Ok(status.lease.and_then(|lease| match lease.state {
+            ClaimState::Held { token } if leads(lease.kind) => {
                 Some(Leader { token, holder: lease.holder, note: status.note })
             }
             _ => None,

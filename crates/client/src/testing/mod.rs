@@ -25,7 +25,7 @@ use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use leasehold_types::{ClaimAnswer, FencingToken, Holder, Standing, exit_code, split_slot};
+use leasehold_types::{ClaimAnswer, ClaimState, FencingToken, Holder, exit_code, split_slot};
 use tokio::task::spawn_blocking;
 
 use crate::{Client, ClientConfig, LeaseGuard, ResourceStatus, StoreClient, StoreConfig};
@@ -255,9 +255,9 @@ fn config_for(address: String) -> ClientConfig {
 /// The holder and the token of each lease.
 fn leases(status: &ResourceStatus) -> impl Iterator<Item = (&Holder, FencingToken)> {
     let all = status.lease.iter().chain(status.other_leases.iter().map(|it| &it.lease));
-    all.filter_map(|ClaimAnswer { holder, standing, .. }| match standing {
-        Standing::Held { token } => Some((holder, *token)),
-        Standing::Waiting { .. } => None,
+    all.filter_map(|ClaimAnswer { holder, state, .. }| match state {
+        ClaimState::Held { token } => Some((holder, *token)),
+        ClaimState::Waiting { .. } => None,
     })
 }
 

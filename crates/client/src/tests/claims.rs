@@ -11,8 +11,8 @@ use crate::{Error, LostReason};
 use leasehold_api::{Problem, RENEW_ITEMS_MAX};
 use leasehold_clock::Reading;
 use leasehold_types::{
-    AccessRefusal, Acquire, Caller, ClaimAnswer, EndReason, Fault, FencingToken, GrantProof,
-    HeldBy, Holder, LeaseTtl, Refusal, RequestId, ResourceName, Standing, WaitLimit,
+    AccessRefusal, Acquire, Caller, ClaimAnswer, ClaimState, EndReason, Fault, FencingToken,
+    GrantProof, HeldBy, Holder, LeaseTtl, Refusal, RequestId, ResourceName, WaitLimit,
 };
 
 use super::support::ms;
@@ -112,11 +112,11 @@ fn token(token: u64) -> FencingToken {
     FencingToken::new(token).unwrap()
 }
 
-fn held(of: u64) -> Standing {
-    Standing::Held { token: token(of) }
+fn held(of: u64) -> ClaimState {
+    ClaimState::Held { token: token(of) }
 }
 
-const WAITING: Standing = Standing::Waiting { place: 1 };
+const WAITING: ClaimState = ClaimState::Waiting { position: 1 };
 
 fn id_of(command: &Command) -> RequestId {
     match command {
@@ -135,13 +135,13 @@ fn undelayed(command: Command) -> Command {
     }
 }
 
-fn claim(command: &Command, standing: Standing, valid_for_ms: u64) -> ClaimAnswer {
+fn claim(command: &Command, state: ClaimState, valid_for_ms: u64) -> ClaimAnswer {
     ClaimAnswer {
         resource: ResourceName::new("r").unwrap(),
         holder: Holder::new("h").unwrap(),
         request: id_of(command),
         ttl: LeaseTtl::from_ms(TTL).unwrap(),
-        standing,
+        state,
         valid_for_ms,
         proof: None,
         kind: Default::default(),
@@ -152,12 +152,12 @@ fn claim(command: &Command, standing: Standing, valid_for_ms: u64) -> ClaimAnswe
     }
 }
 
-fn acquired(command: &Command, standing: Standing, valid_for_ms: u64) -> Reply {
-    Reply::Acquired(claim(command, standing, valid_for_ms))
+fn acquired(command: &Command, state: ClaimState, valid_for_ms: u64) -> Reply {
+    Reply::Acquired(claim(command, state, valid_for_ms))
 }
 
-fn renewed(command: &Command, standing: Standing, valid_for_ms: u64) -> Reply {
-    Reply::Renewed(vec![Ok(claim(command, standing, valid_for_ms))], Duration::ZERO)
+fn renewed(command: &Command, state: ClaimState, valid_for_ms: u64) -> Reply {
+    Reply::Renewed(vec![Ok(claim(command, state, valid_for_ms))], Duration::ZERO)
 }
 
 fn not_renewed(refusal: Refusal) -> Reply {

@@ -101,7 +101,7 @@ async fn the_share_follows_each_event_and_each_new_listing() {
     let (cluster, shards) = (&fixture.cluster, fixture.worker(12).start().unwrap());
     let _shard = next(&shards).await;
     assert_eq!(fixture.share().await, 12);
-    let compacted = Problem::from(WatchRefusal::NotRetained { asked: 7, oldest: 9 });
+    let compacted = Problem::from(WatchRefusal::NotRetained { asked: 7, oldest_revision: 9 });
     for workers in [3, 2, 1] {
         let empty = || Ok(pb::WatchResponse { events: vec![], revision: 7 });
         cluster.set_listed((1..=workers).map(|token| member(token, 12)).collect());

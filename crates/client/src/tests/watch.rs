@@ -15,7 +15,7 @@ fn event(revision: u64) -> pb::Event {
         resource: "r".into(),
         holder: "h".into(),
         request_id: Default::default(),
-        claim: 1,
+        claim_id: 1,
         token: 5,
         ttl: None,
         ..Default::default()
@@ -107,7 +107,7 @@ async fn watch_next_is_cancel_safe() {
 #[tokio::test]
 async fn a_compacted_revision_ends_the_watch_with_a_clear_error() {
     let (cluster, clock) = FakeCluster::start(1).await;
-    let refusal = WatchRefusal::NotRetained { asked: 10, oldest: 15 };
+    let refusal = WatchRefusal::NotRetained { asked: 10, oldest_revision: 15 };
     cluster.next_watch(vec![message(&[], 10)]);
     cluster.next_watch(vec![Err(Problem::from(refusal).into())]);
     let mut watch = client(cluster.endpoints(), &clock).watch("", None).await.unwrap();
@@ -118,7 +118,7 @@ async fn a_compacted_revision_ends_the_watch_with_a_clear_error() {
 #[tokio::test]
 async fn a_watch_that_cannot_start_reports_the_cause() {
     let (cluster, clock) = FakeCluster::start(1).await;
-    let refusal = WatchRefusal::InFuture { asked: 99, current: 10 };
+    let refusal = WatchRefusal::InFuture { asked: 99, current_revision: 10 };
     cluster.next_watch(vec![Err(Problem::from(refusal).into())]);
     let outcome = client(cluster.endpoints(), &clock).watch("", Some(Revision(99))).await;
     assert_eq!(outcome.unwrap_err(), Error::Watch(refusal));
@@ -188,7 +188,7 @@ async fn an_observer_reports_each_change_of_the_exclusive_lease_and_nothing_else
 #[tokio::test]
 async fn an_observer_rereads_the_election_after_compaction() {
     let (cluster, clock) = FakeCluster::start(1).await;
-    let compacted = Problem::from(WatchRefusal::NotRetained { asked: 1, oldest: 7 });
+    let compacted = Problem::from(WatchRefusal::NotRetained { asked: 1, oldest_revision: 7 });
     cluster.next_watch(vec![message(&[], 1)]);
     cluster.next_watch(vec![Err(compacted.into())]);
     let events = vec![pb::Event { kind: pb::EventKind::NoteSet.into(), ..event(8) }];
@@ -226,7 +226,7 @@ async fn an_event_keeps_its_details_and_a_malformed_event_is_not_skipped() {
     cluster.next_watch(vec![Ok(pb::WatchResponse { events, revision: 13 })]);
     let mut watch = Client::new(config).unwrap().watch("", None).await.unwrap();
     let it = within(watch.next()).await.unwrap().unwrap();
-    assert_eq!((it.claim, it.slot, it.time_ms, it.is_forced), (1, Some(3), 4, true));
+    assert_eq!((it.claim_id, it.slot, it.time_ms, it.is_forced), (1, Some(3), 4, true));
     within(watch.next()).await.unwrap().unwrap_err();
 }
 

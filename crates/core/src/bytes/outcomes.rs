@@ -3,7 +3,7 @@
 use alloc::borrow::ToOwned;
 use alloc::vec::Vec;
 
-use leasehold_types::{ClaimAnswer, LeaseKind, Refusal, Standing};
+use leasehold_types::{ClaimAnswer, ClaimState, LeaseKind, Refusal};
 
 use crate::bytes::codec::{DecodeError, Document, Reader, Writer, bad};
 use crate::bytes::fields::{read_slot, write_slot};
@@ -64,17 +64,17 @@ enum_layout!(Result<ClaimAnswer, Refusal>, "renewed item" {
 
 impl Field for ClaimAnswer {
     fn write(&self, writer: &mut Writer) {
-        let Self { resource, holder, request, ttl, kind, slot, standing, valid_for_ms, .. } = self;
+        let Self { resource, holder, request, ttl, kind, slot, state, valid_for_ms, .. } = self;
         writer.field(resource);
         writer.field(holder);
         writer.field(request);
         writer.field(ttl);
-        match standing {
-            Standing::Waiting { place } => {
+        match state {
+            ClaimState::Waiting { position } => {
                 writer.byte(if self.is_disconnected { 6 } else { 1 });
-                writer.number(*place);
+                writer.number(*position);
             }
-            Standing::Held { token } => {
+            ClaimState::Held { token } => {
                 writer.byte(2 + u8::from(self.is_foreign) + 2 * u8::from(self.is_revoked));
                 writer.field(token);
             }
@@ -88,11 +88,11 @@ impl Field for ClaimAnswer {
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let (resource, holder, request) = (reader.field()?, reader.field()?, reader.field()?);
-        let (ttl, tag) = (reader.field()?, reader.byte("standing")?);
-        let standing = match tag {
-            1 | 6 => Standing::Waiting { place: reader.number("place")? },
-            2..=5 => Standing::Held { token: reader.field()? },
-            other => return Err(bad("standing", other)),
+        let (ttl, tag) = (reader.field()?, reader.byte("state")?);
+        let state = match tag {
+            1 | 6 => ClaimState::Waiting { position: reader.number("position")? },
+            2..=5 => ClaimState::Held { token: reader.field()? },
+            other => return Err(bad("state", other)),
         };
         let (valid_for_ms, kind) = (reader.number("valid_for")?, reader.field::<LeaseKind>()?);
         let slot = if kind.is_slot() { read_slot(reader)? } else { None };
@@ -104,7 +104,7 @@ impl Field for ClaimAnswer {
             ttl,
             kind,
             slot,
-            standing,
+            state,
             valid_for_ms,
             proof,
             is_foreign,

@@ -94,7 +94,7 @@ impl Queue {
     }
 
     /// The waiter's position, from 1. Disconnected waiters count too. `None` if it is not there.
-    pub(crate) fn place(&self, age: Revision) -> Option<u64> {
+    pub(crate) fn position(&self, age: Revision) -> Option<u64> {
         let index = self.index_of(age)?;
         Some(u64::from(self.present.prefix_sum(index + 1)))
     }
@@ -245,10 +245,10 @@ mod tests {
                 prop_assert_eq!(queue.first_connected(), first.map(|it| Handle::new(*it as usize)));
                 let ages: Vec<u64> = queue.iter().map(|(age, _)| age.0).collect();
                 prop_assert_eq!(&ages, &list);
-                for (place, age) in (1..).zip(&list) {
-                    prop_assert_eq!(queue.place(Revision(*age)), Some(place));
+                for (position, age) in (1..).zip(&list) {
+                    prop_assert_eq!(queue.position(Revision(*age)), Some(position));
                 }
-                prop_assert_eq!(queue.place(Revision(u64::MAX)), None);
+                prop_assert_eq!(queue.position(Revision(u64::MAX)), None);
             }
         }
     }

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use crate::support::script::*;
 use leasehold_core::{
-    Acquire, Answer, Author, Batch, ClaimAnswer, Command, DataVersion, DecodeError, Document,
-    LeaseState, Outcome, Settings, SettingsChange, Standing, decode_commands, decode_outcomes,
+    Acquire, Answer, Author, Batch, ClaimAnswer, ClaimState, Command, DataVersion, DecodeError,
+    Document, LeaseState, Outcome, Settings, SettingsChange, decode_commands, decode_outcomes,
     encode_commands, encode_outcomes,
 };
 use leasehold_types::{
@@ -188,14 +188,14 @@ fn an_oversized_list_length_is_refused_before_allocating() {
 /// One outcome for each kind of response and refusal.
 fn every_outcome() -> Vec<Outcome> {
     let (lock, holder) = (resource_name("lock"), Holder::new("ann").expect("a holder"));
-    let claim = |standing| ClaimAnswer {
+    let claim = |state| ClaimAnswer {
         resource: lock.clone(),
         holder: holder.clone(),
         request: RequestId::from_bytes([9; 16]),
         ttl: ttl(10_000),
         kind: LeaseKind::Exclusive,
         slot: None,
-        standing,
+        state,
         valid_for_ms: 1 << 40,
         proof: None,
         is_foreign: false,
@@ -234,7 +234,8 @@ fn every_outcome() -> Vec<Outcome> {
         Refusal::CounterExhausted,
     ];
     refusals.extend(reasons.map(|why| Refusal::Ended { why }));
-    let (waiting, held) = (Standing::Waiting { place: 3 }, Standing::Held { token: token(4) });
+    let (waiting, held) =
+        (ClaimState::Waiting { position: 3 }, ClaimState::Held { token: token(4) });
     let mut items: Vec<_> = refusals.iter().cloned().map(Err).collect();
     items.extend([Ok(claim(waiting)), Ok(claim(held))]);
     let slot = LeaseKind::Slot { of: SlotCount::new(3).expect("a count") };

@@ -5,8 +5,8 @@
 use std::collections::BTreeSet;
 
 use leasehold_core::{
-    Acquire, Answer, ApplyResult, Batch, Command, DataVersion, EventKind, FrozenState, LeaseState,
-    ResourceView, Settings, Standing,
+    Acquire, Answer, ApplyResult, Batch, ClaimState, Command, DataVersion, EventKind, FrozenState,
+    LeaseState, ResourceView, Settings,
 };
 use leasehold_types::{LeaseKind, LeaseTime, WaitLimit};
 
@@ -173,7 +173,7 @@ fn a_large_state_keeps_its_invariants_and_is_the_same_after_a_restore() {
     assert!(replicas.state.claims_len() > 1 << 14 && replicas.frozen.1.len() > 1 << 20);
     assert!(pool.in_lock_delay > 32 && pool.queue_length > 1_024 && queue.queue_length > 1_024);
 
-    let Standing::Held { token } = file.lease.unwrap().claim.standing else { unreachable!() };
+    let ClaimState::Held { token } = file.lease.unwrap().claim.state else { unreachable!() };
     let events = replicas.apply(1, vec![revoke("file", token.get())]).events;
     let revoked = events.iter().filter(|it| matches!(it.kind, EventKind::Revoked { .. })).count();
     let last = replicas.state.resource_claims("file", usize::MAX).others.pop().unwrap();

@@ -5,8 +5,8 @@ use std::cell::RefCell;
 use crate::support::history::History;
 use crate::support::model::{Model, token_of};
 use leasehold_core::{
-    Acquire, Answer, ApplyResult, Batch, Command, DataVersion, EventKind, LeaseState, Renew,
-    Settings, SettingsChange, Standing, decode_commands, decode_outcomes, encode_commands,
+    Acquire, Answer, ApplyResult, Batch, ClaimState, Command, DataVersion, EventKind, LeaseState,
+    Renew, Settings, SettingsChange, decode_commands, decode_outcomes, encode_commands,
     encode_outcomes,
 };
 use leasehold_types::{
@@ -333,8 +333,9 @@ impl Scenario {
     fn check_reads(&self) -> Result<(), TestCaseError> {
         for view in self.restored.list("", None, 10) {
             let claims = self.model.claims.iter().filter(|claim| claim.resource == view.resource);
-            let smallest = claims.filter_map(token_of).min().map(|token| Standing::Held { token });
-            prop_assert_eq!(view.lease.map(|lease| lease.claim.standing), smallest);
+            let smallest =
+                claims.filter_map(token_of).min().map(|token| ClaimState::Held { token });
+            prop_assert_eq!(view.lease.map(|lease| lease.claim.state), smallest);
         }
         let (mut listed, mut start) = (0, None);
         while {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::support;
 use crate::support::loopback::Loopback;
 use crate::support::{Options, WAIT_TIMEOUT, address_of, ask, call, grant, until};
-use leasehold_core::{Answer, Standing};
+use leasehold_core::{Answer, ClaimState};
 use leasehold_fake_disk::FakeDisk;
 use leasehold_net::TcpConnector;
 use leasehold_raft::transport::{Lane, PeerFault, rpc};
@@ -39,8 +39,8 @@ async fn election_forwarding_reads_and_failover_work_over_grpc() {
         .await
         .expect("initialised");
     assert_eq!(
-        seen.map(|view| view.lease.as_ref().expect("held").claim.standing),
-        Some(Standing::Held { token: first })
+        seen.map(|view| view.lease.as_ref().expect("held").claim.state),
+        Some(ClaimState::Held { token: first })
     );
     cluster.kill(old).await;
     let second = grant(cluster.node(follower), "after", 60_000).await;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold_core::Standing;
+use leasehold_core::ClaimState;
 
 use crate::support::{Cluster, Options, WAIT_TIMEOUT, ask, grant, renew};
 use tokio::time::timeout;
@@ -44,8 +44,8 @@ async fn a_follower_read_after_a_barrier_sees_earlier_writes() {
             .query(move |state| state.get(&resource))
             .await
             .expect("initialised");
-        let held = seen.map(|view| view.lease.as_ref().expect("held").claim.standing);
-        assert_eq!(held, Some(Standing::Held { token }));
+        let held = seen.map(|view| view.lease.as_ref().expect("held").claim.state);
+        assert_eq!(held, Some(ClaimState::Held { token }));
     }
     cluster.shutdown().await;
 }
@@ -76,8 +76,8 @@ async fn a_read_barrier_waits_until_a_lagging_follower_catches_up() {
     };
     let (seen, ()) = tokio::join!(reads, heals);
     assert_eq!(
-        seen.map(|view| view.lease.as_ref().expect("held").claim.standing),
-        Some(Standing::Held { token })
+        seen.map(|view| view.lease.as_ref().expect("held").claim.state),
+        Some(ClaimState::Held { token })
     );
     cluster.shutdown().await;
 }
@@ -119,12 +119,12 @@ async fn acknowledged_commands_survive_killing_all_nodes() {
     let held =
         cluster.node(leader).query(|state| state.list("r/", None, 100)).await.expect("initialised");
     let mut found: Vec<_> =
-        held.iter().map(|view| view.lease.as_ref().expect("held").claim.standing).collect();
+        held.iter().map(|view| view.lease.as_ref().expect("held").claim.state).collect();
     let mut expected: Vec<_> =
-        tokens.iter().map(|token| leasehold_core::Standing::Held { token: *token }).collect();
-    let by_token = |standing: &leasehold_core::Standing| match standing {
-        leasehold_core::Standing::Held { token } => token.get(),
-        leasehold_core::Standing::Waiting { .. } => 0,
+        tokens.iter().map(|token| leasehold_core::ClaimState::Held { token: *token }).collect();
+    let by_token = |state: &leasehold_core::ClaimState| match state {
+        leasehold_core::ClaimState::Held { token } => token.get(),
+        leasehold_core::ClaimState::Waiting { .. } => 0,
     };
     found.sort_by_key(by_token);
     expected.sort_by_key(by_token);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::any_runtime::SimCluster;
 use crate::support::{Cluster, Options, WAIT_TIMEOUT, acquire, ask, call, grant, until};
 use futures_util::{StreamExt, stream};
-use leasehold_core::{Command, LeaseState, Standing};
+use leasehold_core::{ClaimState, Command, LeaseState};
 use leasehold_disk::{Disk, read_checked, replace_atomically};
 use leasehold_fake_disk::FakeDisk;
 use leasehold_raft::transport::rpc;
@@ -43,9 +43,9 @@ async fn cluster_with_lagging_follower() -> (Cluster, u64, FencingToken) {
 }
 
 /// The state of the claim on the resource "held", according to this node.
-async fn held_claim_state(node: &Node) -> Option<Standing> {
+async fn held_claim_state(node: &Node) -> Option<ClaimState> {
     let held = node.query(|state| state.get("held")).await.expect("initialised");
-    held.map(|view| view.lease.as_ref().expect("held").claim.standing)
+    held.map(|view| view.lease.as_ref().expect("held").claim.state)
 }
 
 #[tokio::test]
@@ -64,7 +64,7 @@ async fn a_lagging_follower_installs_a_snapshot_and_notifies_subscribers() {
     });
     assert!(installed.await.expect("a snapshot is installed") > 100);
     cluster.settle().await;
-    assert_eq!(held_claim_state(cluster.node(behind)).await, Some(Standing::Held { token }));
+    assert_eq!(held_claim_state(cluster.node(behind)).await, Some(ClaimState::Held { token }));
     cluster.shutdown().await;
 }
 
@@ -121,8 +121,8 @@ async fn a_cluster_recovers_all_leases_when_it_restarts_from_snapshots() {
     let held =
         cluster.node(leader).query(|state| state.list("r/", None, 100)).await.expect("initialised");
     let held: Vec<_> =
-        held.iter().map(|view| view.lease.as_ref().expect("held").claim.standing).collect();
-    let expected: Vec<_> = tokens.iter().map(|token| Standing::Held { token: *token }).collect();
+        held.iter().map(|view| view.lease.as_ref().expect("held").claim.state).collect();
+    let expected: Vec<_> = tokens.iter().map(|token| ClaimState::Held { token: *token }).collect();
     assert_eq!(held, expected);
     cluster.shutdown().await;
 }
@@ -166,7 +166,7 @@ async fn a_snapshot_installed_from_the_leader_survives_a_power_cut() {
     }
     // The node is isolated, so no other node can send the snapshot again.
     cluster.start_node(behind).await;
-    assert_eq!(held_claim_state(cluster.node(behind)).await, Some(Standing::Held { token }));
+    assert_eq!(held_claim_state(cluster.node(behind)).await, Some(ClaimState::Held { token }));
     cluster.net.heal();
     cluster.shutdown().await;
 }

@@ -10,8 +10,8 @@ use leasehold_core::{Answer, Command, Outcome};
 use leasehold_host::{CallInfo, Context};
 use leasehold_raft::Proposal;
 use leasehold_types::{
-    AccessRefusal, ClaimAnswer, EndReason, Event, EventKind, Fault, LeaseTime, LeaseTtl, Refusal,
-    Renew, Revision, Standing,
+    AccessRefusal, ClaimAnswer, ClaimState, EndReason, Event, EventKind, Fault, LeaseTime,
+    LeaseTtl, Refusal, Renew, Revision,
 };
 use tokio::time::Instant;
 
@@ -55,7 +55,7 @@ async fn acquire_and_wait(
     pipeline.monitor.time(&rpcs::ACQUIRE, pipeline.node.runtime().now() - began);
     let Outcome { answer, at, mut revision, .. } = outcome?;
     let Answer::Claim(mut claim) = answer else { return Err(unexpected(&answer)) };
-    if matches!(claim.standing, Standing::Waiting { .. }) {
+    if matches!(claim.state, ClaimState::Waiting { .. }) {
         // A call without `wait` has no permit yet, but can reuse the request id of a waiting claim.
         let permit = permit.map_or_else(|| pipeline.admission.permit_waiting(context), Ok);
         let _permit = permit.map_err(|full| outcome_unknown(&full))?;
@@ -144,8 +144,8 @@ async fn wait_for_grant(
                     let renewed = renew_to_full_ttl(pipeline, context, &event, ttl).await;
                     // If the renewal fails, the previous deadline is still valid.
                     let (deadline, is_revoked) = renewed.unwrap_or((deadline, false));
-                    let (standing, slot) = (Standing::Held { token }, event.slot);
-                    let held = ClaimAnswer { standing, ttl, slot, is_revoked, ..claim };
+                    let (state, slot) = (ClaimState::Held { token }, event.slot);
+                    let held = ClaimAnswer { state, ttl, slot, is_revoked, ..claim };
                     break (held, deadline, event.revision);
                 }
                 EventKind::Ended { why, .. } => return Err(refusal_for_end(why).into()),

@@ -154,11 +154,11 @@ impl Call for pb::PingRequest {
         let error = large.as_ref().err().map(ToString::to_string).unwrap_or_default();
         // The handshake has verified the member's id, so a rejected response means that it runs on
         // an old copy of its disk.
-        let is_refused = matches!(large, Err(PeerFault::AnswerRejected { .. }));
+        let has_old_disk = matches!(large, Err(PeerFault::AnswerRejected { .. }));
         let reply = small.or(large);
-        let answered = reply.is_ok() || is_refused;
+        let answered = reply.is_ok() || has_old_disk;
         let IntroduceReply { unreachable_node_ids, sync_us, .. } = reply.unwrap_or_default();
-        Ok(pb::PingResponse { answered, error, is_refused, unreachable_node_ids, sync_us })
+        Ok(pb::PingResponse { answered, error, has_old_disk, unreachable_node_ids, sync_us })
     }
 }
 

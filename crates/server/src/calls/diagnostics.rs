@@ -10,8 +10,8 @@ use leasehold_api::{Problem, kind_to_wire};
 use leasehold_core::{LeaseState, LeaseView, ResourceClaims, ResourceView};
 use leasehold_host::Context;
 use leasehold_types::{
-    BadField, ClaimAnswer, Fault, LeaseTime, SlotMap, Standing, WORKERS_INFIX, WorkerNote,
-    group_of_worker, resource_of_slot,
+    BadField, ClaimAnswer, Fault, LeaseTime, SlotMap, WORKERS_INFIX, WorkerNote, group_of_worker,
+    resource_of_slot,
 };
 
 use crate::admission::Policy;
@@ -205,9 +205,9 @@ fn live_claims(
     let record = |claim: &ClaimAnswer, lasted_ms: u64| {
         let (since, deadline) = (now.0.saturating_sub(lasted_ms), now.plus_ms(claim.valid_for_ms));
         let renewed = deadline.0.saturating_sub(claim.ttl.as_ms()).max(since);
-        let (state, token) = match claim.standing {
-            Standing::Held { token } => (ClaimState::Held, token.get()),
-            Standing::Waiting { .. } => (ClaimState::Waiting, 0),
+        let (state, token) = match claim.state {
+            leasehold_types::ClaimState::Held { token } => (ClaimState::Held, token.get()),
+            leasehold_types::ClaimState::Waiting { .. } => (ClaimState::Waiting, 0),
         };
         let (kind, slots) = kind_to_wire(claim.kind);
         pb::ClaimRecord {

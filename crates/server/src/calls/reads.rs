@@ -13,7 +13,7 @@ use leasehold_api::{
 use leasehold_core::{LeaseState, LeaseView, ResourceClaims, ResourceView};
 use leasehold_host::Context;
 use leasehold_types::{
-    BadField, ClaimAnswer, Fault, PrincipalName, RequestId, ResourceName, SlotMap, Standing,
+    BadField, ClaimAnswer, ClaimState, Fault, PrincipalName, RequestId, ResourceName, SlotMap,
 };
 
 use crate::admission::Policy;
@@ -45,7 +45,7 @@ impl Call for pb::GetRequest {
         catch_up(pipeline, &context).await?;
         let answer = read_resource(pipeline, &context, &resource, SMALL_GET_CLAIMS_MAX).await?;
         let claim_count =
-            |it: &pb::ResourceState| it.holders.max(it.queue_length).max(it.in_lock_delay);
+            |it: &pb::ResourceState| it.holder_count.max(it.queue_length).max(it.lock_delay_count);
         if answer.state.as_ref().map_or(0, claim_count) <= SMALL_GET_CLAIMS_MAX as u64 {
             return Ok(answer);
         }
@@ -165,12 +165,12 @@ fn taken_resource_to_wire(
         })
     };
     let queue = resource_claims.waiting.iter().filter_map(|(claim, owner, waited_ms)| {
-        let Standing::Waiting { place } = claim.standing else { return None };
+        let ClaimState::Waiting { position } = claim.state else { return None };
         let (principal, waited_for) = (shown(owner), Some(duration_from_ms(*waited_ms)));
         Some(pb::Waiting {
             principal,
             waited_for,
-            ..waiting_from_answer(&redact_request_id(claim), place)
+            ..waiting_from_answer(&redact_request_id(claim), position)
         })
     });
     let lock_delays = resource_claims.lock_delays.iter().map(|lease| pb::LeaseInLockDelay {
@@ -185,8 +185,8 @@ fn taken_resource_to_wire(
         lease: view.lease.as_ref().and_then(lease_to_wire),
         held_for: view.lease.as_ref().map(|lease| duration_from_ms(lease.held_for_ms)),
         queue_length: view.queue_length,
-        holders: view.holders,
-        in_lock_delay: view.in_lock_delay,
+        holder_count: view.holders,
+        lock_delay_count: view.in_lock_delay,
         lock_delay_ends_in: view.lock_delay_ends_in_ms.map(duration_from_ms),
         principal: shown(&view.principal),
         other_leases: resource_claims.others.iter().filter_map(lease_to_wire).collect(),

@@ -63,14 +63,18 @@ impl Call for pb::WatchRequest {
         let current = node.query(|state| state.revision()).await?;
         let start = after.unwrap_or(current);
         if start > current {
-            return Err(WatchRefusal::InFuture { asked: start.0, current: current.0 }.into());
+            return Err(
+                WatchRefusal::InFuture { asked: start.0, current_revision: current.0 }.into()
+            );
         }
         // Refuse revisions from before this cluster's first one. They belong to a lost cluster, so
         // the watch would never see the end of that cluster's leases. Revision 0 is valid in any
         // cluster.
         let oldest = node.initial_state().map_or(current, |state| state.revision());
         if (1..oldest.0).contains(&start.0) {
-            return Err(WatchRefusal::NotRetained { asked: start.0, oldest: oldest.0 }.into());
+            return Err(
+                WatchRefusal::NotRetained { asked: start.0, oldest_revision: oldest.0 }.into()
+            );
         }
         pipeline.hub.read(start).await?;
         let cursor = Cursor {

@@ -121,7 +121,7 @@ impl Model {
         let token = FencingToken::new(self.revision.0).expect("not zero");
         let deadline = LeaseTime(0);
         let kind = match *events {
-            0 => EventKind::Queued { ttl, place: 1 },
+            0 => EventKind::Queued { ttl, position: 1 },
             1 => EventKind::Granted { token, ttl, deadline },
             _ => EventKind::Ended { token: None, why: EndReason::Released },
         };

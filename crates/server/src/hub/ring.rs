@@ -75,7 +75,10 @@ impl Ring {
     /// Like [`Self::read`], but returns whole batches until they have `enough` events together.
     pub(super) fn read_some(&self, after: Revision, enough: usize) -> Result<Chunk, WatchRefusal> {
         if after < self.oldest {
-            return Err(WatchRefusal::NotRetained { asked: after.0, oldest: self.oldest.0 });
+            return Err(WatchRefusal::NotRetained {
+                asked: after.0,
+                oldest_revision: self.oldest.0,
+            });
         }
         let mut events = 0;
         let mut batches = Vec::new();
@@ -231,7 +234,7 @@ pub(super) mod tests {
         }
         assert_eq!(revisions(&ring, 3, ""), (vec![4, 5], 5));
         let refusal = ring.read(Revision(2)).expect_err("forgotten");
-        assert_eq!(refusal, WatchRefusal::NotRetained { asked: 2, oldest: 3 });
+        assert_eq!(refusal, WatchRefusal::NotRetained { asked: 2, oldest_revision: 3 });
     }
 
     #[test]
@@ -269,7 +272,7 @@ pub(super) mod tests {
         let mut ring = ring_of_three();
         ring.restart(Revision(50));
         let refusal = ring.read(Revision(16)).expect_err("a gap");
-        assert_eq!(refusal, WatchRefusal::NotRetained { asked: 16, oldest: 50 });
+        assert_eq!(refusal, WatchRefusal::NotRetained { asked: 16, oldest_revision: 50 });
         ring.push(batch(51, vec![ended(51, "a", 1)]));
         assert_eq!(revisions(&ring, 50, ""), (vec![51], 51));
     }

@@ -19,7 +19,7 @@ use futures_util::stream::FuturesUnordered;
 use leasehold_core::{Answer, Command, Outcome};
 use leasehold_raft::Node;
 use leasehold_types::{
-    Caller, ClaimAnswer, Fault, LeaseTime, Refusal, Renew, RequestId, Revision, Source, Standing,
+    Caller, ClaimAnswer, ClaimState, Fault, LeaseTime, Refusal, Renew, RequestId, Revision, Source,
 };
 use tokio::sync::{mpsc, oneshot};
 
@@ -153,7 +153,7 @@ impl Task {
         for (request, item) in claims.into_iter().zip(items) {
             let verdict = match item {
                 Ok(ClaimAnswer { is_disconnected: true, .. }) => WaitOutcome::Disconnected,
-                Ok(ClaimAnswer { standing: Standing::Waiting { .. }, .. }) => {
+                Ok(ClaimAnswer { state: ClaimState::Waiting { .. }, .. }) => {
                     self.schedule.on_renewed(self.node.runtime().now(), request);
                     continue;
                 }
@@ -244,9 +244,9 @@ mod tests {
     }
 
     fn token(claim: &ClaimAnswer) -> Option<FencingToken> {
-        match claim.standing {
-            Standing::Held { token } => Some(token),
-            Standing::Waiting { .. } => None,
+        match claim.state {
+            ClaimState::Held { token } => Some(token),
+            ClaimState::Waiting { .. } => None,
         }
     }
 

@@ -6,13 +6,13 @@ use std::time::Duration;
 use crate::common::*;
 use crate::session::Session;
 use leasehold_access::{Grant, GrantKeys};
-use leasehold_api::claim_number;
+use leasehold_api::claim_id;
 use leasehold_api::pb::admin::v1::admin_service_client::AdminServiceClient;
 use leasehold_api::pb::admin::v1::{self as admin, ClaimRecord, ClaimState, ForceReleaseRequest};
 use leasehold_api::pb::lease::v1 as pb;
 use pb::session_request::Command;
 use pb::session_response::Message;
-use pb::{EventKind, LeaseKind, claim::Standing};
+use pb::{EventKind, LeaseKind, claim::State};
 
 const GRANT_KEY: &[u8] = &[b'a'; 64];
 const LONG_TTL: Duration = Duration::from_secs(1_800);
@@ -35,17 +35,17 @@ struct Case {
 }
 
 /// Sends a command in the session, or else as a unary call. Returns the claim in the response.
-async fn send(client: &Lease, session: &mut Option<Session>, command: Command) -> Option<Standing> {
+async fn send(client: &Lease, session: &mut Option<Session>, command: Command) -> Option<State> {
     let unary = || client.clone();
     let renewed = match (session, command) {
         (Some(session), command) => match session.ask(command).await {
-            Message::Acquired(answer) => return answer.claim?.standing,
+            Message::Acquired(answer) => return answer.claim?.state,
             Message::Renewed(answer) => answer,
             Message::Failed(failure) => panic!("{failure:?}"),
             _ => return None,
         },
         (None, Command::Acquire(it)) => {
-            return Some(Standing::Lease(Box::new(granted(&mut unary(), *it).await)));
+            return Some(State::Lease(Box::new(granted(&mut unary(), *it).await)));
         }
         (None, Command::Renew(it)) => with_retries(async || unary().renew(it.clone()).await).await,
         (None, Command::Release(it)) => {
@@ -62,7 +62,7 @@ async fn send(client: &Lease, session: &mut Option<Session>, command: Command) -
         }
     };
     match renewed.results.into_iter().next()?.result? {
-        pb::renew_result::Result::Claim(claim) => claim.standing,
+        pb::renew_result::Result::Claim(claim) => claim.state,
         refused => panic!("{refused:?}"),
     }
 }
@@ -112,7 +112,7 @@ async fn follow(cluster: &Cluster, cluster_id: &str, case: Case) {
         let waiting = pb::Waiting {
             principal: String::new(),
             resource: resource.clone(),
-            place: 1,
+            position: 1,
             holder: holder.clone(),
             ttl: Some(wire(TTL_IN_QUEUE)),
             valid_for: queue[0].valid_for,
@@ -136,7 +136,7 @@ async fn follow(cluster: &Cluster, cluster_id: &str, case: Case) {
         max_commit_delay: None,
     };
     let renewed = send(&client, &mut session, Command::Renew(renew)).await;
-    let Some(Standing::Lease(held)) = &renewed else { panic!("{case:?}") };
+    let Some(State::Lease(held)) = &renewed else { panic!("{case:?}") };
     let token = held.token;
     let fenced_as = slot.map(|slot| format!("{resource}#{slot}"));
     let proof = GrantKeys::read(GRANT_KEY).unwrap().prove(&Grant {
@@ -160,10 +160,10 @@ async fn follow(cluster: &Cluster, cluster_id: &str, case: Case) {
         proof: proof.clone(),
         ..Default::default()
     };
-    assert_eq!(renewed, Some(Standing::Lease(Box::new(lease.clone()))));
+    assert_eq!(renewed, Some(State::Lease(Box::new(lease.clone()))));
     let first = first.filter(|_| !(in_session && waits));
     for answer in first.into_iter().chain(send(&client, &mut session, request).await) {
-        let Standing::Lease(answer) = answer else { panic!("{case:?}: {answer:?}") };
+        let State::Lease(answer) = answer else { panic!("{case:?}: {answer:?}") };
         assert!((LONG_TTL / 2..LONG_TTL * 3 / 2).contains(&std(answer.valid_for)), "{answer:?}");
         assert_eq!(pb::Lease { valid_for: ttl, ..*answer }, lease);
     }
@@ -174,7 +174,7 @@ async fn follow(cluster: &Cluster, cluster_id: &str, case: Case) {
         send(&client, &mut session, Command::SetNote(set_note)).await;
     }
     let state = get(&mut client, &resource).await;
-    assert_eq!(state.holders, if slot.is_some() { 2 } else { 1 });
+    assert_eq!(state.holder_count, if slot.is_some() { 2 } else { 1 });
     let shown = state.lease.into_iter().chain(state.other_leases).next_back().unwrap();
     let public = pb::Lease {
         note: "second".into(),
@@ -196,7 +196,7 @@ async fn follow(cluster: &Cluster, cluster_id: &str, case: Case) {
         ClaimRecord { kind, slots, ttl_ms, note: "second".into(), ..record(ClaimState::Held) };
     assert_eq!(history(cluster, &resource).await.claims, [live]);
 
-    let (claim, name) = (claim_number(&request_id), resource.clone());
+    let (claim, name) = (claim_id(&request_id), resource.clone());
     match end {
         End::Release => {
             let release =
@@ -228,7 +228,7 @@ async fn follow(cluster: &Cluster, cluster_id: &str, case: Case) {
         ends_in,
     };
     assert_eq!(state.lock_delays, Vec::from_iter((!work_stopped).then_some(closed)), "{case:?}");
-    assert_eq!(state.in_lock_delay, u64::from(!work_stopped));
+    assert_eq!(state.lock_delay_count, u64::from(!work_stopped));
     let ended = record(if end == End::Force { ClaimState::Forced } else { ClaimState::Released });
     let lock_delay_ms = if work_stopped { 0 } else { 2 * ttl_ms };
     let records = history(cluster, &resource).await.claims;
@@ -250,7 +250,7 @@ async fn follow(cluster: &Cluster, cluster_id: &str, case: Case) {
         token: if what == EventKind::Queued { 0 } else { token },
         slot: slot.filter(|_| what != EventKind::Queued),
         ttl,
-        claim,
+        claim_id: claim,
         lease_kind: kind,
         slots,
         note: note.into(),
@@ -273,7 +273,7 @@ async fn follow(cluster: &Cluster, cluster_id: &str, case: Case) {
     within(async {
         while seen.len() < events.len() {
             let more = watch.message().await.unwrap().unwrap().events.into_iter();
-            let own = more.filter(|event| event.claim == claim);
+            let own = more.filter(|event| event.claim_id == claim);
             seen.extend(own.map(|event| pb::Event { revision: 0, time_ms: 0, ..event }));
         }
     })

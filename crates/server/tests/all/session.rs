@@ -83,7 +83,7 @@ impl Session {
 pub(crate) fn lease_of(message: Message) -> pb::Lease {
     match message {
         Message::Acquired(pb::SessionAcquired {
-            claim: Some(pb::Claim { standing: Some(pb::claim::Standing::Lease(lease)) }),
+            claim: Some(pb::Claim { state: Some(pb::claim::State::Lease(lease)) }),
             ..
         }) => *lease,
         other => panic!("{other:?}"),
@@ -93,9 +93,9 @@ pub(crate) fn lease_of(message: Message) -> pb::Lease {
 fn place_of(message: Message) -> u64 {
     match message {
         Message::Acquired(pb::SessionAcquired {
-            claim: Some(pb::Claim { standing: Some(pb::claim::Standing::Waiting(waiting)) }),
+            claim: Some(pb::Claim { state: Some(pb::claim::State::Waiting(waiting)) }),
             ..
-        }) => waiting.place,
+        }) => waiting.position,
         other => panic!("{other:?}"),
     }
 }

@@ -2,7 +2,7 @@
 
 use leasehold_api::pb::admin::v1::ClaimState;
 use leasehold_api::pb::lease::v1 as pb;
-use leasehold_api::pb::lease::v1::claim::Standing;
+use leasehold_api::pb::lease::v1::claim::State;
 use leasehold_api::pb::lease::v1::session_request::Command;
 use leasehold_api::pb::lease::v1::session_response::Message;
 use leasehold_api::{Failure, Problem};
@@ -66,7 +66,7 @@ fn random_request(random: &mut fastrand::Rng, step: u8, last_token: u64) -> Comm
 /// Makes the unary call, and returns its response as a session message.
 async fn call(client: &mut Lease, request: Command) -> Message {
     let acquired = |answer: pb::AcquireResponse| {
-        let claim = Some(pb::Claim { standing: answer.lease.map(Box::new).map(Standing::Lease) });
+        let claim = Some(pb::Claim { state: answer.lease.map(Box::new).map(State::Lease) });
         Message::Acquired(pb::SessionAcquired { claim, revision: answer.revision })
     };
     let answer = match request {
@@ -83,7 +83,7 @@ async fn call(client: &mut Lease, request: Command) -> Message {
 /// Removes durations and revisions, because each cluster has its own lease time and pulses.
 fn without_times(mut answer: Message) -> Message {
     let of_claim = |claim: &mut pb::Claim| {
-        if let Some(Standing::Lease(lease)) = &mut claim.standing {
+        if let Some(State::Lease(lease)) = &mut claim.state {
             lease.valid_for = None;
         }
     };
@@ -126,7 +126,7 @@ async fn unary_calls_and_sessions_return_the_same_responses_to_random_requests()
         let answer = without_times(answers.0);
         assert_eq!(answer, without_times(answers.1), "step {step}: {request:?}");
         if let Message::Acquired(pb::SessionAcquired { claim: Some(claim), .. }) = &answer
-            && let Some(Standing::Lease(lease)) = &claim.standing
+            && let Some(State::Lease(lease)) = &claim.state
         {
             last_token = last_token.max(lease.token);
         }

@@ -26,8 +26,8 @@ async fn a_free_resource_is_granted_renewed_read_and_released() {
     };
     let renewed = within(client.renew(items)).await.expect("answered").into_inner();
     let held = |at: usize| match &renewed.results[at].result {
-        Some(pb::renew_result::Result::Claim(claim)) => match &claim.standing {
-            Some(pb::claim::Standing::Lease(held)) => Some((held.token, held.request_id.len())),
+        Some(pb::renew_result::Result::Claim(claim)) => match &claim.state {
+            Some(pb::claim::State::Lease(held)) => Some((held.token, held.request_id.len())),
             _ => None,
         },
         _ => None,

@@ -165,7 +165,9 @@ async fn a_compacted_revision_error_includes_the_oldest_available_revision() {
     }
     let refused = watch(&mut client, "", Some(start)).await.expect_err("forgotten");
     assert_eq!(refused.code(), tonic::Code::OutOfRange);
-    let Problem::Watch(WatchRefusal::NotRetained { asked, oldest }) = problem(&refused) else {
+    let Problem::Watch(WatchRefusal::NotRetained { asked, oldest_revision: oldest }) =
+        problem(&refused)
+    else {
         panic!("{refused:?}")
     };
     assert!(asked == start && oldest > start);

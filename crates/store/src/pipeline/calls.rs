@@ -156,7 +156,7 @@ impl Call for pb::ResetMarkRequest {
     type Response = pb::ResetMarkResponse;
 
     fn check(self) -> Result<Request, BadField> {
-        let from = self.from.and_then(|from| Mark::from_parts(from.token, from.sequence));
+        let from = self.expected_mark.and_then(|from| Mark::from_parts(from.token, from.sequence));
         Ok(Request::Reset(Reset {
             resource: ResourceName::new(&self.resource)?.to_string(),
             from: from.unwrap_or(Mark::NONE),
@@ -186,7 +186,7 @@ impl Call for pb::LowerFloorRequest {
     fn check(self) -> Result<Request, BadField> {
         Ok(Request::LowerFloor(LowerFloor {
             cluster_id: ClusterId::new(&self.cluster_id)?,
-            from: Floor::new(self.from),
+            from: Floor::new(self.expected_floor),
             to: FencingToken::from_wire(self.token)?,
             resets: self.mark_resets,
         }))

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use leasehold_core::{Answer, Command, Outcome};
-use leasehold_types::{Acquire, FencingToken, Refusal, RequestId, ResourceName, Standing};
+use leasehold_types::{Acquire, ClaimState, FencingToken, Refusal, RequestId, ResourceName};
 
 /// The state of a claim according to a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,9 +20,9 @@ impl ClaimStatus {
     /// Reads the state from the response to a retried request.
     pub(crate) fn from_answer(answer: &Answer) -> Result<Self, String> {
         match answer {
-            Answer::Claim(claim) => Ok(match claim.standing {
-                Standing::Held { token } => Self::Held(token),
-                Standing::Waiting { .. } => Self::Waiting,
+            Answer::Claim(claim) => Ok(match claim.state {
+                ClaimState::Held { token } => Self::Held(token),
+                ClaimState::Waiting { .. } => Self::Waiting,
             }),
             Answer::Refused(Refusal::Ended { .. } | Refusal::WaitOver) => Ok(Self::Ended),
             other => Err(format!("{other:?}")),

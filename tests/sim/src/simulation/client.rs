@@ -27,7 +27,7 @@ use leasehold_history::record::Record;
 use leasehold_testkit::clients::{
     self, ClientEnv, Journal, Outcome, Prober, Worker, WorkloadConfig,
 };
-use leasehold_types::{ClaimAnswer, Standing};
+use leasehold_types::{ClaimAnswer, ClaimState};
 
 /// The configuration of a client process.
 pub(crate) struct ProcessConfig {
@@ -173,7 +173,7 @@ impl Intervener {
                 Vec::from_iter(leases.filter(|it| it.holder.as_str().starts_with("client-")));
             match rng.choice(leases) {
                 Some(_) if rng.u8(..6) == 0 => _ = self.raise_floor(next_token).await,
-                Some(ClaimAnswer { resource, standing: Standing::Held { token }, .. }) => {
+                Some(ClaimAnswer { resource, state: ClaimState::Held { token }, .. }) => {
                     _ = self.admin.revoke(resource.as_str(), token, "a simulation").await;
                 }
                 _ => {}

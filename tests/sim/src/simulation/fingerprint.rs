@@ -140,7 +140,7 @@ impl TraceHasher {
             EventKind::Granted { token, ttl, deadline } => {
                 self.all([1, token.get(), ttl.as_ms(), deadline.0]);
             }
-            EventKind::Queued { place, ttl } => self.all([2, *place, ttl.as_ms()]),
+            EventKind::Queued { position, ttl } => self.all([2, *position, ttl.as_ms()]),
             EventKind::NoteSet { .. } => self.all([4]),
             EventKind::Revoked { token } => self.all([5, token.get()]),
             EventKind::Disconnected => self.all([6]),

@@ -189,7 +189,7 @@ impl BugInjector {
 
     fn rewrite_session_response(&self, response: &mut lease::SessionResponse) {
         let change = |claim: &mut lease::Claim| {
-            let Some(lease::claim::Standing::Lease(lease)) = &mut claim.standing else { return };
+            let Some(lease::claim::State::Lease(lease)) = &mut claim.state else { return };
             match self.mutation {
                 Mutation::AnswersPromiseAWholeTtl => lease.valid_for = lease.ttl,
                 Mutation::AnswersNameAnotherToken => lease.token |= 1,

@@ -29,5 +29,5 @@ pub use worker::{Worker, WorkloadConfig, control, counter, counter_locations};
 
 /// The name of a claim in a history. Events have only the number of the claim, not its request id.
 pub fn claim_name(request_id: &[u8]) -> String {
-    format!("{:016x}", leasehold_api::claim_number(request_id))
+    format!("{:016x}", leasehold_api::claim_id(request_id))
 }

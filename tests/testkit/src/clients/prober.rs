@@ -396,12 +396,12 @@ fn to_renew_outcome(
 ) -> Outcome<Answer<ClaimState>> {
     let revision = response.revision;
     Ok(match response.results.into_iter().next().and_then(|item| item.result) {
-        Some(pb::renew_result::Result::Claim(claim)) => match claim.standing {
-            Some(pb::claim::Standing::Lease(lease)) => {
+        Some(pb::renew_result::Result::Claim(claim)) => match claim.state {
+            Some(pb::claim::State::Lease(lease)) => {
                 check_lease(&lease, request)?;
                 Answer::Ok(to_claim_state(&lease, revision))
             }
-            Some(pb::claim::Standing::Waiting(_)) | None => Answer::Unknown,
+            Some(pb::claim::State::Waiting(_)) | None => Answer::Unknown,
         },
         Some(pb::renew_result::Result::Refused(failure)) => {
             match Failure::from(failure).problem() {

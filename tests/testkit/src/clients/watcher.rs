@@ -90,7 +90,7 @@ fn to_history_event(journal: &Journal, event: WatchEvent) -> Event {
     Event {
         client: journal.client(),
         resource: event.resource.to_string(),
-        request_id: format!("{:016x}", event.claim),
+        request_id: format!("{:016x}", event.claim_id),
         event: kind,
         terms: ClaimOptions::of(event.lease_kind, event.slot),
         token: token.map(FencingToken::into),

@@ -147,7 +147,7 @@ impl<'a> Checks<'a> {
     }
 
     fn has_old_disk(&self, id: u64) -> bool {
-        self.pings_to(id).any(|ping| ping.is_refused)
+        self.pings_to(id).any(|ping| ping.has_old_disk)
     }
 
     fn disk_hangs(&self, id: u64) -> bool {

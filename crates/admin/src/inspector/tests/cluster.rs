@@ -265,7 +265,7 @@ impl Cluster {
         server.failing_commits = if self.follows(id) { 0 } else { u32::MAX };
         let others = view.members.iter().filter(|to| **to != id);
         server.pings = others.map(|&to| (to, self.ping(id, to))).collect();
-        let probed = server.pings.iter().filter(|(_, ping)| ping.answered && !ping.is_refused);
+        let probed = server.pings.iter().filter(|(_, ping)| ping.answered && !ping.has_old_disk);
         server.diagnosis.election_min_us = 300_000;
         server.diagnosis.node = Some(lease::StatusResponse {
             cluster_id: if view.members.is_empty() { "" } else { "own" }.into(),
@@ -297,14 +297,14 @@ impl Cluster {
         if !self.reaches(from, to) {
             return failed;
         } else if self.has_disk(to, Disk::OldCopy) {
-            return PingResponse { answered: true, is_refused: true, ..failed };
+            return PingResponse { answered: true, has_old_disk: true, ..failed };
         }
         let is_lossy = self.losses.contains_key(&(machine_of(from), machine_of(to)));
         let unreachable = self.view.members.iter().filter(|id| !self.reaches(to, **id));
         PingResponse {
             answered: true,
             error: if is_lossy { failed.error } else { String::new() },
-            is_refused: false,
+            has_old_disk: false,
             unreachable_node_ids: unreachable.copied().collect(),
             sync_us: self.sync_us(to),
         }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use leasehold_api::Problem;
 use leasehold_clock::Reading;
-use leasehold_types::{ClaimAnswer, EndReason, Fault, Refusal, Standing};
+use leasehold_types::{ClaimAnswer, ClaimState, EndReason, Fault, Refusal};
 
 use crate::error::{Error, LostReason};
 use crate::lease::claim::{AfterEnd, Claim, ClaimEvent, Phase, Renewals, Step};
@@ -217,22 +217,22 @@ impl Claim {
             return;
         }
         self.update_validity(sent, answer, step);
-        match (&self.phase, answer.standing) {
+        match (&self.phase, answer.state) {
             (Phase::Acquiring | Phase::Accepted, _) if answer.is_revoked => {
                 return self.cancel_then(AfterEnd::Reacquire, step);
             }
-            (Phase::Acquiring, Standing::Waiting { .. }) => self.phase = Phase::Accepted,
+            (Phase::Acquiring, ClaimState::Waiting { .. }) => self.phase = Phase::Accepted,
             // The claim was granted from the queue and still has the short deadline of a waiting
             // claim. It must be renewed before it counts as held.
-            (Phase::Acquiring | Phase::Accepted, Standing::Held { .. })
+            (Phase::Acquiring | Phase::Accepted, ClaimState::Held { .. })
                 if answer.valid_for_ms < answer.ttl.as_ms() / 2 =>
             {
                 self.phase = Phase::Accepted;
             }
-            (Phase::Acquiring | Phase::Accepted, Standing::Held { token }) => {
+            (Phase::Acquiring | Phase::Accepted, ClaimState::Held { token }) => {
                 self.hold(token, answer.slot, sent, step);
             }
-            (Phase::Held { token }, Standing::Held { token: other }) if *token != other => {
+            (Phase::Held { token }, ClaimState::Held { token: other }) if *token != other => {
                 self.on_unknown_claim(step);
             }
             // The claim still waits, or this response is from before the grant.

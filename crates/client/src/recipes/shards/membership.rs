@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use leasehold_types::{BadField, FencingToken, LeaseKind, Standing, WorkerNote};
+use leasehold_types::{BadField, ClaimState, FencingToken, LeaseKind, WorkerNote};
 use tokio::sync::{mpsc, watch};
 
 use super::balancer::Event;
@@ -158,7 +158,7 @@ impl Membership<'_> {
 }
 
 fn member(status: &ResourceStatus) -> Option<Member> {
-    let Standing::Held { token } = status.lease.as_ref()?.standing else { return None };
+    let ClaimState::Held { token } = status.lease.as_ref()?.state else { return None };
     Some(Member { token, note: WorkerNote::parse(status.note.as_str())? })
 }
 

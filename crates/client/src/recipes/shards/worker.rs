@@ -218,7 +218,7 @@ impl<'a> Worker<'a> {
         }
         if actions.count_owners {
             let status = options.client().get(&options.slot.target);
-            self.count = status.map(|status| Ok(status?.holders)).boxed().fuse();
+            self.count = status.map(|status| Ok(status?.holder_count)).boxed().fuse();
         }
         self.note.send_if_modified(|note| std::mem::replace(note, actions.note) != actions.note);
         options.client().monitor().update_worker(self.stats, actions.stats);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use leasehold_api::Problem;
-use leasehold_types::{Acquire, EndReason, LeaseKind, Refusal, RequestId, Standing};
+use leasehold_types::{Acquire, ClaimState, EndReason, LeaseKind, Refusal, RequestId};
 
 use super::events::{End, Habit, Options};
 use super::lease::{Call, Lease, poll};
@@ -77,9 +77,9 @@ impl Job {
         if let Some(lease) = &mut self.lease {
             lease.end(end, facts);
         } else if self.acquire_call.take().is_some() {
-            facts.states.reach(match self.standing(facts) {
-                Some(Standing::Held { .. }) => "drop of a granted acquire",
-                Some(Standing::Waiting { .. }) => "drop of a waiting acquire",
+            facts.states.reach(match self.claim_state(facts) {
+                Some(ClaimState::Held { .. }) => "drop of a granted acquire",
+                Some(ClaimState::Waiting { .. }) => "drop of a waiting acquire",
                 None => "drop of an acquire without a claim",
             });
         }
@@ -130,7 +130,7 @@ impl Job {
         match &self.lease {
             Some(lease) => lease.on_renewal_sent(facts),
             None => assert!(
-                self.acquire_call.is_some() || self.standing(facts).is_none(),
+                self.acquire_call.is_some() || self.claim_state(facts).is_none(),
                 "an unwanted claim is renewed"
             ),
         }
@@ -243,7 +243,7 @@ impl Job {
         if let Some(lease) = &self.lease {
             lease.check(facts);
         } else if self.is_refused {
-            assert_eq!(self.standing(facts), None, "a claim exists after its refusal");
+            assert_eq!(self.claim_state(facts), None, "a claim exists after its refusal");
         } else if self.acquire_call.is_some() && self.options.habit != Habit::NeverAwaits {
             assert!(
                 !self.client.is_closed() && !facts.is_overdue(self.deadline()),
@@ -266,7 +266,8 @@ impl Job {
             if facts.is_calm_for(facts.now - self.asked_at + REQUEST_TIMEOUT)
                 && facts.now > self.asked_at + 100
             {
-                let is_waiting = matches!(self.standing(facts), Some(Standing::Waiting { .. }));
+                let is_waiting =
+                    matches!(self.claim_state(facts), Some(ClaimState::Waiting { .. }));
                 let is_wait_over = (self.asked_at + self.options.wait).abs_diff(facts.now) < 100;
                 assert!(
                     is_waiting || is_wait_over || facts.now < facts.granted_at + 100,
@@ -282,7 +283,7 @@ impl Job {
         self.is_denied = matches!(error, Error::Denied(_));
         facts.states.reach(match error {
             Error::Denied(_) if facts.unauthenticated.contains(&facts.now) => {
-                if self.standing(facts).is_some() { "denial of a waiter" } else { "denial" }
+                if self.claim_state(facts).is_some() { "denial of a waiter" } else { "denial" }
             }
             Error::Refused(Refusal::Held { .. } | Refusal::Ended { why: EndReason::Forced })
                 if wait == 0 =>
@@ -295,7 +296,10 @@ impl Job {
                 "wait over"
             }
             Error::Fault(fault) if facts.now >= self.deadline() => {
-                assert!(!fault.surely_not_applied() || self.standing(facts).is_none(), "{fault}");
+                assert!(
+                    !fault.surely_not_applied() || self.claim_state(facts).is_none(),
+                    "{fault}"
+                );
                 "acquire times out"
             }
             Error::Closed if self.client.is_closed() => "acquire on a closed client",
@@ -316,13 +320,13 @@ impl Job {
                 || has_given_up
                 || self.is_denied
                 || self.options.habit == Habit::NeverAwaits && !facts.unauthenticated.is_empty()
-                || self.standing(facts).is_none(),
+                || self.claim_state(facts).is_none(),
             "a claim outlives `flush` or `close`"
         );
     }
 
-    fn standing(&self, facts: &Facts<'_>) -> Option<Standing> {
-        Some(facts.cluster.answer(self.request?)?.standing)
+    fn claim_state(&self, facts: &Facts<'_>) -> Option<ClaimState> {
+        Some(facts.cluster.answer(self.request?)?.state)
     }
 
     const fn deadline(&self) -> u64 {

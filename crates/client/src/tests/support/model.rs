@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use crate::lease::message::{Command, Reply};
 use leasehold_api::Problem;
 use leasehold_types::{
-    Acquire, ClaimAnswer, EndReason, FencingToken, GrantProof, HeldBy, LeaseKind, Refusal,
-    RequestId, Standing,
+    Acquire, ClaimAnswer, ClaimState, EndReason, FencingToken, GrantProof, HeldBy, LeaseKind,
+    Refusal, RequestId,
 };
 
 #[derive(Clone, Debug)]
@@ -187,16 +187,16 @@ impl Model {
 
     /// The state of a live claim.
     pub fn answer(&self, id: RequestId) -> Option<ClaimAnswer> {
-        let place = self.claims.iter().position(|claim| claim.ask.request == id)?;
-        let claim = &self.claims[place];
+        let position = self.claims.iter().position(|claim| claim.ask.request == id)?;
+        let claim = &self.claims[position];
         Some(ClaimAnswer {
             resource: claim.ask.resource.clone(),
             holder: claim.ask.holder.clone(),
             request: id,
             ttl: claim.ask.ttl,
-            standing: match claim.token {
-                Some(token) => Standing::Held { token },
-                None => Standing::Waiting { place: u64::try_from(place).expect("small") },
+            state: match claim.token {
+                Some(token) => ClaimState::Held { token },
+                None => ClaimState::Waiting { position: u64::try_from(position).expect("small") },
             },
             valid_for_ms: claim.deadline - self.now,
             // The proof changes with the deadline.

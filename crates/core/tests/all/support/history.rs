@@ -105,9 +105,9 @@ impl History {
     fn check_event(&mut self, event: &Event, state: &LeaseState) {
         let queue = self.queues.entry(event.resource.clone()).or_default();
         match &event.kind {
-            EventKind::Queued { place, .. } => {
+            EventKind::Queued { position, .. } => {
                 queue.push(event.request);
-                assert_eq!(*place, queue.len() as u64, "a claim joins at the end");
+                assert_eq!(*position, queue.len() as u64, "a claim joins at the end");
                 let is_held = self.leases.get(&event.resource).is_some_and(|held| !held.is_empty());
                 assert!(
                     is_held || self.left.contains(&event.resource),

@@ -2,8 +2,8 @@
 //! specification, not from the crate's code, so that the two are unlikely to have the same bug.
 
 use leasehold_core::{
-    Acquire, Answer, ApplyResult, ClaimAnswer, Command, Event, EventDetails, EventKind, LeaseState,
-    Outcome, Renew, Renewals, Settings, Standing,
+    Acquire, Answer, ApplyResult, ClaimAnswer, ClaimState, Command, Event, EventDetails, EventKind,
+    LeaseState, Outcome, Renew, Renewals, Settings,
 };
 use leasehold_types::{
     Caller, ClaimOptions, ConnectionTag, EndReason, FencingToken, HeldBy, Holder, LeaseKind,
@@ -634,7 +634,7 @@ impl Model {
             true => {
                 let ttl = LeaseTtl::from_ms(ttl_first).expect("a ttl");
                 let claim = self.claims[index].clone();
-                self.event(&claim, EventKind::Queued { place: queue + 1, ttl }, events);
+                self.event(&claim, EventKind::Queued { position: queue + 1, ttl }, events);
             }
         }
         Ok(index)
@@ -736,7 +736,7 @@ impl Model {
     fn answer(&self, index: usize) -> ClaimAnswer {
         let claim = &self.claims[index];
         let queue = self.queue_of(&claim.resource);
-        let place = queue.iter().position(|request| *request == claim.request);
+        let position = queue.iter().position(|request| *request == claim.request);
         ClaimAnswer {
             resource: claim.resource.clone(),
             holder: claim.holder.clone(),
@@ -744,9 +744,11 @@ impl Model {
             ttl: LeaseTtl::from_ms(current_ttl(claim)).expect("a ttl"),
             kind: claim.terms.kind,
             slot: claim.slot,
-            standing: match (token_of(claim), place) {
-                (Some(token), _) => Standing::Held { token },
-                (None, place) => Standing::Waiting { place: place.expect("it waits") as u64 + 1 },
+            state: match (token_of(claim), position) {
+                (Some(token), _) => ClaimState::Held { token },
+                (None, position) => {
+                    ClaimState::Waiting { position: position.expect("it waits") as u64 + 1 }
+                }
             },
             valid_for_ms: claim.deadline.saturating_sub(self.now),
             proof: None,

@@ -2,8 +2,8 @@
 //! compared as lines of text.
 
 use leasehold_core::{
-    Acquire, Answer, Batch, ClaimAnswer, Command, DataVersion, Event, EventKind, LeaseState, Renew,
-    Settings, Standing,
+    Acquire, Answer, Batch, ClaimAnswer, ClaimState, Command, DataVersion, Event, EventKind,
+    LeaseState, Renew, Settings,
 };
 use leasehold_types::{
     Caller, ClaimOptions, FencingToken, HoldTime, Holder, LeaseKind, LeaseTime, LeaseTtl,
@@ -245,14 +245,14 @@ fn answer(answer: &Answer) -> String {
 }
 
 fn claim(claim: &ClaimAnswer) -> String {
-    let standing = match claim.standing {
-        Standing::Waiting { place } => format!("waits at {place}"),
-        Standing::Held { token } => {
+    let state = match claim.state {
+        ClaimState::Waiting { position } => format!("waits at {position}"),
+        ClaimState::Held { token } => {
             let slot = claim.slot.map_or_else(String::new, |slot| format!(" on slot {slot}"));
             format!("held #{token}{slot}")
         }
     };
-    format!("{} {standing} for {}", claim.holder, claim.valid_for_ms)
+    format!("{} {state} for {}", claim.holder, claim.valid_for_ms)
 }
 
 fn refusal(refusal: &Refusal) -> String {
@@ -291,7 +291,7 @@ fn refusal(refusal: &Refusal) -> String {
 fn event(event: &Event) -> String {
     let what = match &event.kind {
         EventKind::Granted { token, deadline, .. } => format!("#{token} until {}", deadline.0),
-        EventKind::Queued { place, .. } => format!("queued at {place}"),
+        EventKind::Queued { position, .. } => format!("queued at {position}"),
         EventKind::NoteSet { .. } => format!("says {:?}", event.note.as_str()),
         EventKind::Disconnected => "disconnected".to_owned(),
         EventKind::Reconnected => "reconnected".to_owned(),

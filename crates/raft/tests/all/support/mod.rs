@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use leasehold_clock::{Clock, MachineClock, Reading};
-use leasehold_core::{Acquire, Answer, Command, Outcome, Renew, Settings, Standing};
+use leasehold_core::{Acquire, Answer, ClaimState, Command, Outcome, Renew, Settings};
 use leasehold_disk::{BootId, DiskId, Identity};
 use leasehold_fake_disk::FakeDisk;
 use leasehold_raft::{
@@ -340,9 +340,9 @@ pub async fn grant(node: &Node, resource: &str, ttl_ms: u64) -> FencingToken {
 
 pub fn token(outcome: &Outcome) -> Option<FencingToken> {
     match &outcome.answer {
-        Answer::Claim(claim) => match claim.standing {
-            Standing::Held { token } => Some(token),
-            Standing::Waiting { .. } => None,
+        Answer::Claim(claim) => match claim.state {
+            ClaimState::Held { token } => Some(token),
+            ClaimState::Waiting { .. } => None,
         },
         _ => None,
     }

@@ -36,8 +36,8 @@ use leasehold_limits::table::BURST_ITEMS;
 use leasehold_limits::{PoolPermit, Quota, QuotaPermit};
 use leasehold_net::Runtime;
 use leasehold_types::{
-    BadField, ClaimAnswer, Event, EventKind, Fault, HIDDEN_NAME, RequestId, ResourceName, Revision,
-    Standing,
+    BadField, ClaimAnswer, ClaimState, Event, EventKind, Fault, HIDDEN_NAME, RequestId,
+    ResourceName, Revision,
 };
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -170,7 +170,7 @@ impl Subscriptions {
             }
         }
         let followed = self.claims.entry(claim.request).or_default();
-        let is_waiting = matches!(claim.standing, Standing::Waiting { .. });
+        let is_waiting = matches!(claim.state, ClaimState::Waiting { .. });
         followed.is_known |= is_known;
         // A renewal is applied before the other commands of its entry, but can be answered later.
         let revision = followed.waits_for.as_ref().map_or(revision, |it| it.1.max(revision));

@@ -137,7 +137,10 @@ impl Reserve {
     }
 
     pub(super) fn refusal(&self, bytes: u64) -> StoreRefusal {
-        StoreRefusal::DiskFull { needed: bytes_needed(bytes), directory: self.directory.clone() }
+        StoreRefusal::DiskFull {
+            needed_bytes: bytes_needed(bytes),
+            directory: self.directory.clone(),
+        }
     }
 
     /// Empties the file. Returns whether that freed any space.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use leasehold_core::{
     Acquire, Answer as CoreAnswer, ClaimAnswer, Command, Event, EventKind, LeaseState, Outcome,
-    Renew, Settings, Standing,
+    Renew, Settings,
 };
 use leasehold_history::record::{
     self, CancelResult, ClaimState, GetResult, HeldResource, ListResult, Record, RefusalDetails,
@@ -151,7 +151,9 @@ impl Simulation {
     fn outcome(&mut self, call: usize, command: &Command, outcome: &Outcome) {
         let revision = Some(outcome.revision.0);
         let answer = match &outcome.answer {
-            CoreAnswer::Claim(claim) if matches!(claim.standing, Standing::Waiting { .. }) => {
+            CoreAnswer::Claim(claim)
+                if matches!(claim.state, leasehold_core::ClaimState::Waiting { .. }) =>
+            {
                 let waiting = self.server.waiting.entry(claim.request).or_default();
                 waiting.push((call, outcome.at));
                 return self.schedule(300 * MS, SimEvent::KeepAlive { call });
@@ -250,9 +252,9 @@ impl Simulation {
 }
 
 fn to_claim_state(claim: &ClaimAnswer, revision: Option<u64>) -> ClaimState {
-    let (token, place) = match claim.standing {
-        Standing::Held { token } => (Some(token.into()), None),
-        Standing::Waiting { place } => (None, Some(place)),
+    let (token, place) = match claim.state {
+        leasehold_core::ClaimState::Held { token } => (Some(token.into()), None),
+        leasehold_core::ClaimState::Waiting { position: place } => (None, Some(place)),
     };
     ClaimState { token, slot: None, place, valid_for_ms: Some(claim.valid_for_ms), revision }
 }

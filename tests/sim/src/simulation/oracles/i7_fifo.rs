@@ -24,10 +24,10 @@ impl Oracle for FifoOracle {
         for event in &batch.events {
             let queue = self.queues.entry(event.resource.clone()).or_default();
             match event.kind {
-                EventKind::Queued { place, .. } => {
+                EventKind::Queued { position, .. } => {
                     queue.push(event.request);
-                    if place != queue.len() as u64 {
-                        return Err(format!("{event:?}: place {} was next", queue.len()));
+                    if position != queue.len() as u64 {
+                        return Err(format!("{event:?}: position {} was next", queue.len()));
                     }
                 }
                 EventKind::Granted { token, .. } => {

@@ -24,7 +24,7 @@ use std::time::Duration;
 use leasehold_core::{Answer, Command};
 use leasehold_raft::{Node, Role};
 use leasehold_types::{
-    Acquire, Caller, Holder, LeaseTtl, RequestId, ResourceName, Source, Standing, WaitLimit,
+    Acquire, Caller, ClaimState, Holder, LeaseTtl, RequestId, ResourceName, Source, WaitLimit,
 };
 
 use super::event::{SimEvent, StateSummary};
@@ -177,7 +177,7 @@ impl World {
         while true_time() <= end {
             let claimed = self.propose(Command::Acquire(ask.clone())).await?;
             if let Some(Answer::Claim(claim)) = claimed
-                && let Standing::Held { .. } = claim.standing
+                && let ClaimState::Held { .. } = claim.state
             {
                 return self
                     .propose_with_retry(Command::Cancel {

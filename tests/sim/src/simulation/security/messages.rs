@@ -323,10 +323,10 @@ fn message(message: Message) -> ResponseSummary {
         }
         Message::Cancelled(_) | Message::NoteSet(_) => {}
     }
-    for standing in claims.into_iter().filter_map(|claim| claim.standing) {
-        match standing {
-            lease::claim::Standing::Lease(lease) => reply.leases.push(*lease),
-            lease::claim::Standing::Waiting(_) => reply.is_waiting = true,
+    for state in claims.into_iter().filter_map(|claim| claim.state) {
+        match state {
+            lease::claim::State::Lease(lease) => reply.leases.push(*lease),
+            lease::claim::State::Waiting(_) => reply.is_waiting = true,
         }
     }
     reply
