@@ -42,7 +42,7 @@ async fn move_store_to_small_disk(cluster: &mut Cluster) -> SmallDisk {
 /// Waits until each running node has noticed that this node does not answer.
 async fn wait_until_unreachable(cluster: &Cluster, missing: usize) {
     for (at, node) in cluster.nodes.iter().enumerate().filter(|(at, _)| *at != missing) {
-        let misses = async || node.status().await.filter(|it| it.round_trips_us.len() == 1);
+        let misses = async || node.status().await.filter(|it| it.round_trips.len() == 1);
         eventually(&format!("node {at} to miss node {missing}"), misses).await;
     }
 }

@@ -9,6 +9,7 @@ use std::process::Stdio;
 use leasehold_api::pb::admin::v1::ShortenGracePeriodRequest;
 use leasehold_api::pb::admin::v1::admin_service_client::AdminServiceClient;
 use leasehold_api::pb::store::v1::StatusRequest;
+use leasehold_api::{duration_from_ms, ms_from_duration};
 use leasehold_net::CLUSTER_ID_HEADER;
 use serde_json::{Value, json};
 
@@ -72,8 +73,8 @@ async fn a_restore_keeps_settings_tokens_and_floors_even_if_tokens_are_ahead_of_
     run(&cluster, 0, "data backup store.backup");
     let saved = run(&cluster, 0, "cluster backup cluster.backup");
     let longest = json!([
-        {"resource": "long", "holder": "bob", "ttl_ms": 4_200_000},
-        {"resource": "short", "holder": "ann", "ttl_ms": 3_600_000},
+        {"resource": "long", "holder": "bob", "ttl_plus_lock_delay_ms": 4_200_000},
+        {"resource": "short", "holder": "ann", "ttl_plus_lock_delay_ms": 3_600_000},
     ]);
     assert_eq!((&saved["next_token"], &saved["claims"]), (&json!(long + 1), &json!(2)));
     assert_eq!((&saved["cluster_id"], &saved["longest"]), (&json!(lost), &longest));
@@ -161,7 +162,10 @@ async fn a_shortened_grace_period_survives_restarts_and_a_waiting_client_gets_it
     };
     let await_remaining = async |cluster: &Cluster, range: RangeInclusive<u64>| {
         for node in nodes {
-            let is_shown = async || range.contains(&status(cluster, node).await.grace_period_ms);
+            let is_shown = async || {
+                let remaining = status(cluster, node).await.grace_period_remaining.unwrap();
+                range.contains(&ms_from_duration("remaining", &remaining).unwrap())
+            };
             eventually("the new grace period", async || is_shown().await.then_some(())).await;
         }
     };
@@ -192,17 +196,22 @@ async fn a_shortened_grace_period_survives_restarts_and_a_waiting_client_gets_it
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_delayed_call_does_not_shorten_the_grace_period_of_a_later_cluster() {
+async fn a_delayed_or_empty_call_does_not_shorten_the_grace_period() {
     let mut cluster = Cluster::start(1).await;
     cluster.start_new_node();
     let init = format!("cluster init --single {} --grace-period 25h", cluster.address(NODE));
     let lost = run(&cluster, 0, &init)["cluster_id"].as_str().unwrap().to_owned();
     cluster.start_wiped(NODE);
-    run(&cluster, 0, &init);
+    let restored = run(&cluster, 0, &init)["cluster_id"].as_str().unwrap().to_owned();
 
     let mut admin = AdminServiceClient::new(wire::channel(cluster.address(NODE)));
-    for (id, reason) in [(Some(lost), "OTHER_CLUSTER"), (None, "BAD_FIELD")] {
-        let mut request = tonic::Request::new(ShortenGracePeriodRequest { remaining_ms: 0 });
+    let now = Some(duration_from_ms(0));
+    for (id, remaining, reason) in [
+        (Some(lost), now, "OTHER_CLUSTER"),
+        (None, now, "BAD_FIELD"),
+        (Some(restored), None, "BAD_FIELD"),
+    ] {
+        let mut request = tonic::Request::new(ShortenGracePeriodRequest { remaining });
         if let Some(id) = id {
             request.metadata_mut().insert(CLUSTER_ID_HEADER, id.parse().unwrap());
         }

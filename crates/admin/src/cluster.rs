@@ -6,7 +6,7 @@ use std::time::Duration;
 use leasehold_api::pb::admin::v1 as pb;
 use leasehold_api::pb::lease::v1::StatusRequest;
 use leasehold_api::pb::lease::v1::cluster_service_client::ClusterServiceClient;
-use leasehold_api::std_from_duration;
+use leasehold_api::{duration_from_response, duration_from_std, std_from_duration};
 use leasehold_client::Error as RequestError;
 use leasehold_client::internal::{call_cluster, unreadable};
 use leasehold_net::Channel;
@@ -48,13 +48,15 @@ impl Admin {
     ///
     /// This is safe only if no client relies on a lease of the lost cluster after that time.
     pub async fn shorten_grace_period(&self, remaining: Duration) -> Result<GracePeriod, Error> {
-        let remaining_ms = u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX);
-        let request = pb::ShortenGracePeriodRequest { remaining_ms };
+        let request =
+            pb::ShortenGracePeriodRequest { remaining: Some(duration_from_std(remaining)) };
         let admin = self.pinned_to_cluster().await?;
         let call = admin.call_any_member(request, |mut to, it| async move {
             to.shorten_grace_period(it).await
         });
-        let pb::ShortenGracePeriodResponse { remaining_ms, changed } = call.await?;
+        let pb::ShortenGracePeriodResponse { remaining, changed } = call.await?;
+        let remaining_ms =
+            u64::try_from(duration_from_response(remaining).as_millis()).unwrap_or(u64::MAX);
         Ok(GracePeriod { remaining_ms, changed })
     }
 

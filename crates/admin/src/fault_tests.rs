@@ -4,10 +4,10 @@ use std::future::ready;
 use std::sync::Arc;
 
 use http_body_util::{BodyExt, Full};
-use leasehold_api::Problem;
 use leasehold_api::pb::admin::v1 as pb;
 use leasehold_api::pb::lease::v1::{Member, NodeRole, StatusResponse};
 use leasehold_api::pb::{lease::v1 as lease, store::v1 as store};
+use leasehold_api::{Problem, duration_from_ms};
 use leasehold_client::internal::{address_of_store, outcome_unknown};
 use leasehold_client::{ClientConfig, StoreClient};
 use leasehold_net::{CLUSTER_ID_HEADER, Channel, Connecting, Connector};
@@ -233,7 +233,7 @@ async fn a_node_is_healthy_only_if_it_commits_syncs_and_applies() {
     let admin = admin(|id, method, n| match (id, method) {
         (2, "Status") => Some(ok(status(id))),
         (3, "Status") => Some(ok(StatusResponse {
-            sync_us: FSYNC_HANG_US,
+            sync_duration: Some(duration_from_ms(FSYNC_HANG_US / 1_000)),
             applied_index: n as u64,
             ..status(id)
         })),

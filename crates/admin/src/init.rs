@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use leasehold_api::pb::admin::v1::{InitRequest, NodeInfoResponse};
+use leasehold_api::{duration_from_response, duration_from_std};
 use leasehold_client::Error::Members;
 use leasehold_clock::{clocks_differ, first_token_now, time_of_first_token};
 use leasehold_types::MembersRefusal;
@@ -41,7 +42,7 @@ pub struct InitOptions {
 impl InitOptions {
     /// Fails unless the cluster of this node was initialised as requested.
     fn check_initialised(&self, address: &str, node: &NodeInfoResponse) -> Result<(), Error> {
-        let grace_period = Duration::from_millis(node.grace_period_ms);
+        let grace_period = duration_from_response(node.grace_period);
         let differs =
             |(name, value): &(&String, &String)| node.first_settings.get(*name) != Some(*value);
         let why = if self.lost_cluster.as_ref() == Some(&node.cluster_id) {
@@ -223,7 +224,7 @@ impl Admin {
         let request = InitRequest {
             members: nodes.iter().filter_map(|(_, node)| node.node.clone()).collect(),
             first_token: options.first_token(&nodes)?,
-            grace_period_ms: u64::try_from(options.grace_period.as_millis()).unwrap_or(u64::MAX),
+            grace_period: Some(duration_from_std(options.grace_period)),
             settings: options.settings.clone().into_iter().collect(),
         };
         for (address, _) in &nodes {
@@ -320,7 +321,7 @@ mod tests {
         let node = NodeInfoResponse {
             cluster_id: "new".to_owned(),
             first_token: 100,
-            grace_period_ms: 5_000,
+            grace_period: Some(duration_from_std(Duration::from_secs(5))),
             first_settings: settings().into(),
             ..NodeInfoResponse::default()
         };

@@ -6,6 +6,7 @@ use std::fmt;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use leasehold_api::duration_from_response;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::cluster_service_client::ClusterServiceClient;
 use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
@@ -80,7 +81,7 @@ pub struct NodeReport {
     /// Whether the node accepts connections without TLS.
     pub accepts_plain_text: bool,
     /// The remaining grace period of a restored cluster.
-    pub grace_period_ms: u64,
+    pub grace_period_remaining_ms: u64,
 }
 
 /// A member of a cluster, as a node reports it.
@@ -92,6 +93,10 @@ pub struct Member {
     pub client_address: String,
     /// False for a learner that is still catching up.
     pub is_voter: bool,
+}
+
+pub(crate) fn us(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
 impl From<StatusResponse> for NodeReport {
@@ -126,12 +131,17 @@ impl From<StatusResponse> for NodeReport {
             incarnation: raw.incarnation,
             members,
             peer_addresses,
-            sync_us: raw.sync_us,
-            round_trips_us: raw.round_trips_us.into_iter().collect(),
+            sync_us: us(duration_from_response(raw.sync_duration)),
+            round_trips_us: raw
+                .round_trips
+                .into_iter()
+                .map(|(id, took)| (id, us(duration_from_response(Some(took)))))
+                .collect(),
             version: raw.version,
             access_digest: raw.access_digest,
             accepts_plain_text: raw.accepts_plain_text,
-            grace_period_ms: raw.grace_period_ms,
+            grace_period_remaining_ms: us(duration_from_response(raw.grace_period_remaining))
+                / 1_000,
         }
     }
 }

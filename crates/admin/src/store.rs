@@ -1,5 +1,6 @@
 //! Admin operations on a store: binding, pruning, and repair after data loss or a forged token.
 
+use leasehold_api::duration_from_response;
 use leasehold_api::pb::admin::v1::{NodeInfoRequest, NodeInfoResponse};
 use leasehold_api::pb::store::v1 as pb;
 use leasehold_api::pb::store::v1::store_admin_service_client::StoreAdminServiceClient;
@@ -106,11 +107,12 @@ impl Admin {
         (addresses, cluster): (&[String], &ClusterMembers),
     ) -> Result<bool, Error> {
         let admin = self.with_endpoints(addresses, &cluster.cluster_id);
-        let NodeInfoResponse { first_token, grace_period_ms, .. } = admin.any_node_info().await?;
+        let NodeInfoResponse { first_token, grace_period, .. } = admin.any_node_info().await?;
         // A grace period implies that an earlier cluster was lost. Its store may have to be
         // restored from a backup.
         if !cluster.changed
-            && (grace_period_ms > 0 || admin.backup().await?.next_token > first_token)
+            && (!duration_from_response(grace_period).is_zero()
+                || admin.backup().await?.next_token > first_token)
         {
             return Ok(false);
         }

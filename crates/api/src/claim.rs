@@ -6,8 +6,8 @@ use leasehold_types::{
     Holder, LeaseKind, LeaseTtl, RequestId, ResourceName, SlotCount,
 };
 
-use crate::duration::{duration_from_ms, std_from_duration};
 use crate::pb::lease::v1 as pb;
+use crate::time::{duration_from_ms, std_from_duration};
 
 /// Converts a request id. A hidden id becomes empty bytes.
 pub fn id_to_wire(request: RequestId) -> Bytes {
@@ -215,7 +215,7 @@ pub fn event_to_wire(event: &Event) -> pb::Event {
         slot: event.slot,
         note: if has_note { event.note.as_str().to_owned() } else { String::new() },
         slots,
-        time_ms: 0,
+        time: None,
         is_forced: matches!(event.kind, EventKind::Ended { why: EndReason::Forced, .. }),
         proof: None,
     }

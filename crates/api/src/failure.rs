@@ -17,9 +17,9 @@ use leasehold_types::{Codes, Fault, GrpcStatus, Refusal, UnknownError, exit_code
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt};
 
-use crate::duration::{duration_from_std, std_from_duration};
 use crate::pb;
 use crate::problem::Problem;
+use crate::time::{duration_from_std, std_from_duration};
 
 /// The `ErrorInfo.domain` in all errors of Leasehold servers.
 pub const ERROR_DOMAIN: &str = "leasehold";

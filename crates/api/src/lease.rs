@@ -9,8 +9,8 @@ use leasehold_types::{
 };
 
 use crate::claim::{kind_from_wire, ttl_from_wire};
-use crate::duration::std_from_duration;
 use crate::pb::lease::v1 as pb;
+use crate::time::std_from_duration;
 
 /// Maximum number of items in one renewal. With the longest names the response has 3 MiB. This fits
 /// into the limit of 4 MiB that gRPC libraries have by default.

@@ -13,11 +13,11 @@ mod claim;
 mod codec;
 #[cfg(feature = "admin")]
 mod diagnostics;
-mod duration;
 mod failure;
 mod lease;
 mod problem;
 mod store;
+mod time;
 
 pub use claim::{
     answer_from_claim, answer_from_lease, claim_from_answer, claim_id, event_to_wire, id_to_wire,
@@ -25,7 +25,6 @@ pub use claim::{
     waiting_from_answer,
 };
 pub use codec::{MessageCodec, PlainCodec, SealedCodec, seal, unseal};
-pub use duration::{duration_from_ms, duration_from_std, std_from_duration};
 pub use failure::{ERROR_DOMAIN, Failure, could_not_connect, status_text};
 pub use lease::{
     COMMIT_DELAY_MAX, CheckedCancel, CheckedList, CheckedRelease, CheckedSetNote, CheckedWatch,
@@ -34,6 +33,10 @@ pub use lease::{
 };
 pub use problem::Problem;
 pub use store::BACKUP_ENTRIES_MAX;
+pub use time::{
+    duration_from_ms, duration_from_response, duration_from_std, ms_from_duration,
+    std_from_duration, timestamp_from_ms,
+};
 
 /// Why a node refuses a peer's call that a proxy has moved to another connection. `status`
 /// recognises this text in the result of a link test.

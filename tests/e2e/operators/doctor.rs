@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use leasehold_api::duration_from_response;
 use leasehold_clock::{Clock, MachineClock, Reading};
 use leasehold_disk::{Disk, DiskFile};
 use leasehold_net::{ByteStream, Channel, Connecting, Connector, Opening, TcpConnector};
@@ -72,8 +73,14 @@ async fn a_healthy_cluster_gets_no_warning() {
     let is_ready = async || {
         let mut ready = true;
         for node in &cluster.nodes {
-            ready &=
-                node.status().await?.round_trips_us.values().filter(|us| **us > 0).count() == 2;
+            ready &= node
+                .status()
+                .await?
+                .round_trips
+                .values()
+                .filter(|took| **took != Default::default())
+                .count()
+                == 2;
         }
         ready.then_some(())
     };
@@ -291,9 +298,15 @@ async fn doctor_finds_a_fast_clock_a_slow_disk_and_bad_links() {
     cluster.init().await.unwrap();
     is_on.store(true, Ordering::Relaxed);
     let has_noticed = async || {
-        let round_trips =
-            Vec::from_iter(cluster.nodes[1].status().await?.round_trips_us.into_values());
-        matches!(round_trips[..], [one, other] if one.min(other) > 50_000).then_some(())
+        let round_trips = Vec::from_iter(
+            cluster.nodes[1]
+                .status()
+                .await?
+                .round_trips
+                .into_values()
+                .map(|took| duration_from_response(Some(took)).as_millis()),
+        );
+        matches!(round_trips[..], [one, other] if one.min(other) > 50).then_some(())
     };
     eventually("the bad links", has_noticed).await;
     let expected = [

@@ -87,8 +87,8 @@ pub struct NodeInfoResponse {
     #[prost(uint64, tag = "6")]
     pub first_token: u64,
     /// The grace period with which the node's cluster was initialised. ShortenGracePeriod does not change this value.
-    #[prost(uint64, tag = "7")]
-    pub grace_period_ms: u64,
+    #[prost(message, optional, tag = "7")]
+    pub grace_period: ::core::option::Option<::prost_types::Duration>,
     /// The settings with which the node's cluster was initialised, as in the section \[cluster\] of the config.
     #[prost(map = "string, string", tag = "8")]
     pub first_settings: ::std::collections::HashMap<
@@ -106,8 +106,9 @@ pub struct InitRequest {
     #[prost(uint64, tag = "2")]
     pub first_token: u64,
     /// The grace period: for this long the cluster grants nothing, because clients may still hold leases of an earlier cluster.
-    #[prost(uint64, tag = "3")]
-    pub grace_period_ms: u64,
+    /// At most a year. Absent or 0: no grace period.
+    #[prost(message, optional, tag = "3")]
+    pub grace_period: ::core::option::Option<::prost_types::Duration>,
     /// Settings that replace those of the node's config, with names and values as in its section \[cluster\].
     #[prost(map = "string, string", tag = "4")]
     pub settings: ::std::collections::HashMap<
@@ -203,9 +204,9 @@ pub struct PingResponse {
     /// The members that do not answer the probes of the called member.
     #[prost(uint64, repeated, tag = "4")]
     pub unreachable_node_ids: ::prost::alloc::vec::Vec<u64>,
-    /// The latency of the called member's slowest recent log write, in microseconds.
-    #[prost(uint64, tag = "5")]
-    pub sync_us: u64,
+    /// The latency of the called member's slowest recent log write.
+    #[prost(message, optional, tag = "5")]
+    pub sync_duration: ::core::option::Option<::prost_types::Duration>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConfigureRequest {
@@ -227,15 +228,15 @@ pub struct ConfigureResponse {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ShortenGracePeriodRequest {
-    /// The longest time that may remain, counted from this call. 0 ends the grace period now.
-    #[prost(uint64, tag = "1")]
-    pub remaining_ms: u64,
+    /// The longest time that may remain, counted from this call. 0 ends the grace period now. Required.
+    #[prost(message, optional, tag = "1")]
+    pub remaining: ::core::option::Option<::prost_types::Duration>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ShortenGracePeriodResponse {
     /// The time that remains of the grace period. 0 if the cluster grants leases.
-    #[prost(uint64, tag = "1")]
-    pub remaining_ms: u64,
+    #[prost(message, optional, tag = "1")]
+    pub remaining: ::core::option::Option<::prost_types::Duration>,
     /// False if the grace period was already short enough, or had ended.
     #[prost(bool, tag = "2")]
     pub changed: bool,
@@ -275,9 +276,9 @@ pub struct LongLease {
     pub resource: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub holder: ::prost::alloc::string::String,
-    /// The ttl plus the lock-delay.
-    #[prost(uint64, tag = "3")]
-    pub ttl_ms: u64,
+    /// How long the claim can block its resource after its last renewal.
+    #[prost(message, optional, tag = "3")]
+    pub ttl_plus_lock_delay: ::core::option::Option<::prost_types::Duration>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TransferLeaderRequest {

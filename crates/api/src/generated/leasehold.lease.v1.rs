@@ -54,16 +54,16 @@ pub struct StatusResponse {
     /// Whether this node accepts connections without TLS from other machines.
     #[prost(bool, tag = "17")]
     pub accepts_plain_text: bool,
-    /// For how much longer the cluster refuses claims with GRACE_PERIOD, in ms of lease time, as far as this node knows.
-    #[prost(uint64, tag = "19")]
-    pub grace_period_ms: u64,
-    /// How long this node's last writes to its log took, including fsync, in microseconds. 0 if it wrote nothing for 20 s.
-    #[prost(uint64, tag = "20")]
-    pub sync_us: u64,
-    /// The round trip from this node to each other member, by node id, in microseconds. A member that does not answer this node's
-    /// calls has no entry.
-    #[prost(map = "uint64, uint64", tag = "21")]
-    pub round_trips_us: ::std::collections::HashMap<u64, u64>,
+    /// For how much longer the cluster refuses claims with GRACE_PERIOD, in lease time, as far as this node knows.
+    #[prost(message, optional, tag = "18")]
+    pub grace_period_remaining: ::core::option::Option<::prost_types::Duration>,
+    /// How long this node's last writes to its log took, including fsync. 0 if it wrote nothing for 20 s.
+    #[prost(message, optional, tag = "19")]
+    pub sync_duration: ::core::option::Option<::prost_types::Duration>,
+    /// The round trip from this node to each other member, by node id. A member that does not answer this node's calls has no
+    /// entry.
+    #[prost(map = "uint64, message", tag = "20")]
+    pub round_trips: ::std::collections::HashMap<u64, ::prost_types::Duration>,
 }
 /// One member of the cluster.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -938,10 +938,10 @@ pub struct Event {
     /// For a slot: how many slots the resource has.
     #[prost(uint32, tag = "12")]
     pub slots: u32,
-    /// When the event happened: the unix time in milliseconds, by the clock of the node. It is informational, and an estimate if
-    /// the node was not running then. Only in a Watch.
-    #[prost(uint64, tag = "13")]
-    pub time_ms: u64,
+    /// When the event happened, by the clock of the node. It is informational, and an estimate if the node was not running
+    /// then. Only in a Watch.
+    #[prost(message, optional, tag = "13")]
+    pub time: ::core::option::Option<::prost_types::Timestamp>,
     /// For RELEASED: whether an operator has ended the lease with ForceRelease.
     #[prost(bool, tag = "14")]
     pub is_forced: bool,

@@ -5,6 +5,7 @@ use std::io::Read;
 use std::path::Path;
 use std::time::Duration;
 
+use leasehold_api::duration_from_response;
 use leasehold_api::pb::admin::v1::BackupResponse;
 use leasehold_server::offline_backup;
 use serde::{Deserialize, Serialize};
@@ -13,7 +14,7 @@ use serde_json::Value;
 use super::input::Input;
 use super::kind::{Backup, START_BYTES};
 use crate::exit::Failure;
-use crate::output::{Show, format_duration};
+use crate::output::{Show, format_duration, ms};
 
 /// The version of the file format.
 const FORMAT: u64 = 1;
@@ -37,7 +38,7 @@ pub(crate) struct ClusterBackup {
 pub(crate) struct LongLease {
     resource: String,
     holder: String,
-    ttl_ms: u64,
+    ttl_plus_lock_delay_ms: u64,
 }
 
 impl From<BackupResponse> for ClusterBackup {
@@ -46,7 +47,7 @@ impl From<BackupResponse> for ClusterBackup {
         let longest = longest.into_iter().map(|lease| LongLease {
             resource: lease.resource,
             holder: lease.holder,
-            ttl_ms: lease.ttl_ms,
+            ttl_plus_lock_delay_ms: ms(duration_from_response(lease.ttl_plus_lock_delay)),
         });
         let settings = settings.into_iter().collect();
         Self {
@@ -138,14 +139,17 @@ impl ClusterBackup {
 
     /// Describes the leases in the backup that can outlast `time`. `None` if there are none.
     pub(crate) fn leases_longer_than(&self, time: Duration) -> Option<String> {
-        let longer = self.longest.iter().filter(|lease| Duration::from_millis(lease.ttl_ms) > time);
+        let longer = self
+            .longest
+            .iter()
+            .filter(|lease| Duration::from_millis(lease.ttl_plus_lock_delay_ms) > time);
         let longer = longer.map(LongLease::describe).collect::<Vec<_>>().join(", ");
         (!longer.is_empty()).then_some(longer)
     }
 
     /// The longest ttl in the backup.
     pub(crate) fn longest_ttl(&self) -> Duration {
-        Duration::from_millis(self.longest.first().map_or(0, |lease| lease.ttl_ms))
+        Duration::from_millis(self.longest.first().map_or(0, |lease| lease.ttl_plus_lock_delay_ms))
     }
 
     /// Says how long clients may still hold leases.
@@ -162,8 +166,11 @@ impl ClusterBackup {
 
 impl LongLease {
     fn describe(&self) -> String {
-        let Self { resource, holder, ttl_ms } = self;
-        format!("{resource} ({} for {holder})", format_duration(Duration::from_millis(*ttl_ms)))
+        let Self { resource, holder, ttl_plus_lock_delay_ms } = self;
+        format!(
+            "{resource} ({} for {holder})",
+            format_duration(Duration::from_millis(*ttl_plus_lock_delay_ms))
+        )
     }
 }
 
@@ -178,10 +185,10 @@ mod tests {
     use super::*;
 
     fn example() -> ClusterBackup {
-        let lease = |resource: &str, ttl_ms| LongLease {
+        let lease = |resource: &str, ttl_plus_lock_delay_ms| LongLease {
             resource: resource.to_owned(),
             holder: "ann".to_owned(),
-            ttl_ms,
+            ttl_plus_lock_delay_ms,
         };
         ClusterBackup {
             cluster_id: "prod-1".to_owned(),

@@ -1,5 +1,7 @@
 //! `leasehold watch`: prints the events of leases and waiting claims.
 
+use std::time::UNIX_EPOCH;
+
 use leasehold_client::{WatchEvent, WatchEventKind};
 use leasehold_types::Revision;
 use serde::Serialize;
@@ -65,7 +67,7 @@ impl From<WatchEvent> for EventLine {
             _ => ("other", None, None),
         };
         Self {
-            time: rfc3339(happened.time_ms),
+            time: rfc3339(ms(happened.time.duration_since(UNIX_EPOCH).unwrap_or_default())),
             revision: happened.revision.0,
             event,
             resource: happened.resource.to_string(),

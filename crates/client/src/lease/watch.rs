@@ -6,7 +6,7 @@
 //! delivered all these events, so that none is lost.
 
 use std::pin::Pin;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use futures_util::{Stream, StreamExt};
 use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
@@ -44,8 +44,8 @@ pub struct WatchEvent {
     pub slot: Option<u32>,
     /// The note, if the claim was granted or its note was set.
     pub note: Note,
-    /// A node's wall-clock time of the event, in Unix milliseconds. For display only.
-    pub time_ms: u64,
+    /// A node's wall-clock time of the event. For display only.
+    pub time: SystemTime,
     /// For a release: whether an operator has forced it.
     pub is_forced: bool,
 }
@@ -320,7 +320,7 @@ fn event(raw: pb::Event) -> Result<Option<WatchEvent>, BadField> {
         lease_kind: kind_from_response(raw.lease_kind, raw.slots)?,
         slot: raw.slot,
         note: Note::new(&raw.note)?,
-        time_ms: raw.time_ms,
+        time: raw.time.and_then(|time| time.try_into().ok()).unwrap_or(SystemTime::UNIX_EPOCH),
         is_forced: raw.is_forced,
     }))
 }

@@ -221,12 +221,13 @@ async fn an_existing_lease_is_the_leader_only_if_it_is_exclusive_or_the_observed
 #[tokio::test(start_paused = true)]
 async fn an_event_keeps_its_details_and_a_malformed_event_is_not_skipped() {
     let (cluster, config) = FakeCluster::in_memory(&Default::default());
-    let forced = pb::Event { slot: Some(3), time_ms: 4, is_forced: true, ..event(11) };
+    let time = std::time::UNIX_EPOCH + std::time::Duration::from_millis(4);
+    let forced = pb::Event { slot: Some(3), time: Some(time.into()), is_forced: true, ..event(11) };
     let events = vec![forced, pb::Event { kind: 0, ..event(12) }, event(13)];
     cluster.next_watch(vec![Ok(pb::WatchResponse { events, revision: 13 })]);
     let mut watch = Client::new(config).unwrap().watch("", None).await.unwrap();
     let it = within(watch.next()).await.unwrap().unwrap();
-    assert_eq!((it.claim_id, it.slot, it.time_ms, it.is_forced), (1, Some(3), 4, true));
+    assert_eq!((it.claim_id, it.slot, it.time, it.is_forced), (1, Some(3), time, true));
     within(watch.next()).await.unwrap().unwrap_err();
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use leasehold_access::rpcs::{self, Rpc};
 use leasehold_api::pb::admin::v1 as pb;
-use leasehold_api::{Problem, duration_from_ms};
+use leasehold_api::{Problem, duration_from_ms, duration_from_std, ms_from_duration};
 use leasehold_clock::first_token_now;
 use leasehold_core::{
     Answer, Command, FrozenState, LeaseState, LongLease, Outcome, Settings, SettingsChange, Summary,
@@ -55,7 +55,9 @@ impl Call for pb::NodeInfoRequest {
             node: Some(node_to_wire(&own)),
             first_token_now: first_token_now().unwrap_or_default(),
             first_token: initial.as_ref().map_or(0, |state| state.next_token().get()),
-            grace_period_ms: initial.as_ref().map_or(0, |state| state.grace_period_end().0),
+            grace_period: initial
+                .as_ref()
+                .map(|state| duration_from_ms(state.grace_period_end().0)),
             first_settings: initial
                 .iter()
                 .flat_map(|state| settings_as_text(state.settings()))
@@ -158,7 +160,8 @@ impl Call for pb::PingRequest {
         let reply = small.or(large);
         let answered = reply.is_ok() || has_old_disk;
         let IntroduceReply { unreachable_node_ids, sync_us, .. } = reply.unwrap_or_default();
-        Ok(pb::PingResponse { answered, error, has_old_disk, unreachable_node_ids, sync_us })
+        let sync_duration = Some(duration_from_std(Duration::from_micros(sync_us)));
+        Ok(pb::PingResponse { answered, error, has_old_disk, unreachable_node_ids, sync_duration })
     }
 }
 
@@ -195,13 +198,17 @@ impl Call for pb::ShortenGracePeriodRequest {
         if context.expected_cluster.is_none() {
             return Err(BadField::new(CLUSTER_ID_HEADER, "", "the id of the cluster").into());
         }
-        let Self { remaining_ms } = self;
+        // An absent field is not 0, because an empty request would then end the grace period.
+        let missing =
+            || BadField::new("remaining", "nothing", "a duration; 0 s ends the grace period");
+        let remaining_ms = ms_from_duration("remaining", &self.remaining.ok_or_else(missing)?)?;
         let reason = format!("at most {remaining_ms} ms remain");
         let audit = AuditGuard::begin(&context, "shortens the grace period", "", &reason);
         let commit = pipeline.commit(&context, Command::ShortenGracePeriod { remaining_ms });
         match audit.run(commit).await?.answer {
             Answer::Shortened { done, remaining_ms } => {
-                Ok(pb::ShortenGracePeriodResponse { remaining_ms, changed: done })
+                let remaining = Some(duration_from_ms(remaining_ms));
+                Ok(pb::ShortenGracePeriodResponse { remaining, changed: done })
             }
             other => Err(unexpected(&other)),
         }
@@ -404,7 +411,7 @@ async fn release_in_steps(
 }
 
 fn init_from_wire(defaults: &Settings, request: pb::InitRequest) -> Result<ClusterInit, BadField> {
-    let pb::InitRequest { members, first_token, grace_period_ms, settings } = request;
+    let pb::InitRequest { members, first_token, grace_period, settings } = request;
     let members = nodes_from_wire("members", members)?;
     let values = settings.iter().map(|(name, value)| (name.as_str(), value.as_str()));
     let settings = with_settings(defaults, values)?;
@@ -415,9 +422,11 @@ fn init_from_wire(defaults: &Settings, request: pb::InitRequest) -> Result<Clust
     };
     let first_token = if first_token == 0 { by_clock()? } else { first_token };
     let first_token = FencingToken::from_wire(first_token)?;
+    let grace_period_ms = ms_from_duration("grace_period", &grace_period.unwrap_or_default())?;
     if grace_period_ms > GRACE_PERIOD_MAX_MS {
-        let allowed = format!("at most {GRACE_PERIOD_MAX_MS} (a year)");
-        return Err(BadField::new("grace_period_ms", grace_period_ms.to_string(), allowed));
+        let got = format!("{} s", grace_period_ms.div_ceil(1_000));
+        let allowed = format!("at most {} s (a year)", GRACE_PERIOD_MAX_MS / 1_000);
+        return Err(BadField::new("grace_period", got, allowed));
     }
     let state = Some(LeaseState::after_lost_cluster(settings, first_token, grace_period_ms));
     Ok(ClusterInit { members, state })
@@ -479,7 +488,7 @@ pub(crate) fn backup_to_wire(cluster_id: String, state: &FrozenState) -> pb::Bac
     let long_lease = |lease: LongLease| pb::LongLease {
         resource: lease.resource.to_string(),
         holder: lease.holder.to_string(),
-        ttl_ms: lease.lasts_ms,
+        ttl_plus_lock_delay: Some(duration_from_ms(lease.lasts_ms)),
     };
     let mut longest: Vec<_> = longest.into_iter().map(long_lease).collect();
     if grace_period_ms > 0 {
@@ -488,7 +497,8 @@ pub(crate) fn backup_to_wire(cluster_id: String, state: &FrozenState) -> pb::Bac
         // claim exists during a grace period.
         let (resource, holder) =
             ("any resource".to_owned(), "clients of the previous cluster".to_owned());
-        longest.push(pb::LongLease { resource, holder, ttl_ms: grace_period_ms });
+        let ttl_plus_lock_delay = Some(duration_from_ms(grace_period_ms));
+        longest.push(pb::LongLease { resource, holder, ttl_plus_lock_delay });
     }
     pb::BackupResponse {
         cluster_id,

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_access::rpcs::{self, Rpc};
-use leasehold_api::Problem;
 use leasehold_api::pb::lease::v1 as pb;
+use leasehold_api::{Problem, duration_from_ms, duration_from_std};
 use leasehold_host::Context;
 use leasehold_raft::{LatencyReport, Member, Role};
 use leasehold_types::{FencingToken, NodeId};
@@ -33,16 +33,16 @@ impl Call for pb::StatusRequest {
         };
         let initial_end = || Some(pipeline.node.initial_state()?.grace_period_end());
         let grace_period_end = status.grace_period_end.or_else(initial_end);
+        let grace_period_ms = grace_period_end.map_or(0, |end| end.since_ms(status.at));
         let LatencyReport { sync, round_trips } = pipeline.node.latencies();
-        let us = |duration: Duration| u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
         let others = status.members.iter().map(Member::node_id).filter(|id| *id != status.node_id);
         // A new member is assumed to have zero latency until its first probe.
         let took = |id| round_trips.get(&id).copied().unwrap_or(Some(Duration::ZERO));
-        let round_trips = others.filter_map(|id| Some((id.0, us(took(id)?))));
+        let round_trips = others.filter_map(|id| Some((id.0, duration_from_std(took(id)?))));
         Ok(pb::StatusResponse {
-            sync_us: us(sync),
-            round_trips_us: round_trips.collect(),
-            grace_period_ms: grace_period_end.map_or(0, |end| end.since_ms(status.at)),
+            sync_duration: Some(duration_from_std(sync)),
+            round_trips: round_trips.collect(),
+            grace_period_remaining: Some(duration_from_ms(grace_period_ms)),
             cluster_id: pipeline.cluster_id(),
             node_id: status.node_id.0,
             version: env!("CARGO_PKG_VERSION").to_owned(),

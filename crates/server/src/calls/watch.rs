@@ -16,7 +16,7 @@ use std::sync::Arc;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use leasehold_access::rpcs::{self, Rpc};
 use leasehold_api::pb::lease::v1 as pb;
-use leasehold_api::{CheckedWatch, Problem, event_to_wire};
+use leasehold_api::{CheckedWatch, Problem, event_to_wire, timestamp_from_ms};
 use leasehold_host::{Context, HeldBytes};
 use leasehold_limits::QuotaPermit;
 use leasehold_types::{Event, Fault, Revision, WatchRefusal, split_slot};
@@ -149,7 +149,10 @@ impl Cursor {
             name => !self.exact && name.starts_with(&self.prefix),
         });
         let times = history.view();
-        let to_wire = |it: &Event| pb::Event { time_ms: times.time_of(it.at), ..event_to_wire(it) };
+        let to_wire = |it: &Event| pb::Event {
+            time: Some(timestamp_from_ms(times.time_of(it.at))),
+            ..event_to_wire(it)
+        };
         Ok((events.into_iter().map(to_wire).collect(), reached))
     }
 

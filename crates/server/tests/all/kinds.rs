@@ -274,7 +274,7 @@ async fn follow(cluster: &Cluster, cluster_id: &str, case: Case) {
         while seen.len() < events.len() {
             let more = watch.message().await.unwrap().unwrap().events.into_iter();
             let own = more.filter(|event| event.claim_id == claim);
-            seen.extend(own.map(|event| pb::Event { revision: 0, time_ms: 0, ..event }));
+            seen.extend(own.map(|event| pb::Event { revision: 0, time: None, ..event }));
         }
     })
     .await;

@@ -476,10 +476,12 @@ async fn every_invalid_field_is_reported_without_side_effects() {
         "resource",
         client.get(pb::GetRequest { resource: long.clone() }).await.map(drop),
     );
-    let grace_period_ms = 367 * 86_400_000;
-    let init = admin::InitRequest { first_token: 1, grace_period_ms, ..Default::default() };
-    let refused = AdminServiceClient::new(cluster.channel(0)).init(init).await;
-    refused_field("grace_period_ms", refused.map(drop));
+    for seconds in [-1, 367 * 86_400, i64::MAX] {
+        let grace_period = Some(prost_types::Duration { seconds, nanos: 0 });
+        let init = admin::InitRequest { first_token: 1, grace_period, ..Default::default() };
+        let refused = AdminServiceClient::new(cluster.channel(0)).init(init).await;
+        refused_field("grace_period", refused.map(drop));
+    }
     let lists = [
         ("prefix", pb::ListRequest { prefix: long.clone(), ..Default::default() }),
         ("page_size", pb::ListRequest { page_size: 1_001, ..Default::default() }),

@@ -34,7 +34,7 @@ async fn collect(stream: &mut Watch, count: usize) -> Vec<pb::Event> {
     let mut seen = Vec::new();
     while seen.len() < count {
         let more = events(stream).await.expect("events").events.into_iter();
-        seen.extend(more.map(|event| pb::Event { time_ms: 0, ..event }));
+        seen.extend(more.map(|event| pb::Event { time: None, ..event }));
     }
     seen
 }
@@ -112,7 +112,7 @@ async fn a_watch_with_any_filter_resumes_after_any_event() {
             let message = within(stream.message()).await.expect("a message").expect("no end");
             reached = message.revision;
             let events = message.events.into_iter().filter(|event| event.revision <= last);
-            seen.extend(events.map(|event| pb::Event { time_ms: 0, ..event }));
+            seen.extend(events.map(|event| pb::Event { time: None, ..event }));
             let is_due = |event: &&pb::Event| {
                 matches(&event.resource) && (after + 1..=reached).contains(&event.revision)
             };

@@ -71,7 +71,8 @@ impl Checks<'_> {
     /// state may be stale.
     pub(super) fn check_settings(&mut self) {
         let current = || self.servers.iter().filter(|it| matches!(it.commit, Some(Ok(_))));
-        let grace_ms = current().filter_map(Server::member).map(|node| node.grace_period_ms).min();
+        let grace_ms =
+            current().filter_map(Server::member).map(|node| node.grace_period_remaining_ms).min();
         let settings = current()
             .flat_map(|it| it.answer.configured_settings.iter().zip(std::iter::repeat(&*it.name)));
         let settings = Vec::from_iter(settings);

@@ -11,13 +11,14 @@ mod stores;
 use std::collections::BTreeMap;
 use std::fmt;
 
+use leasehold_api::duration_from_response;
 use leasehold_api::pb::admin::v1::{Certificate, PingResponse};
 use leasehold_client::ClientConfig;
 use serde::Serialize;
 
 use super::survey::{Server, cluster_conflict, newest_report};
 use crate::error::Error;
-use crate::node::{FSYNC_HANG_US, Member};
+use crate::node::{FSYNC_HANG_US, Member, us};
 use crate::unreachable::EXPIRED;
 use Severity::{Degraded, Down, Warning};
 
@@ -152,7 +153,8 @@ impl<'a> Checks<'a> {
 
     fn disk_hangs(&self, id: u64) -> bool {
         let own = self.server(id).and_then(Server::member).map(|node| node.sync_us);
-        self.pings_to(id).map(|ping| ping.sync_us).chain(own).any(|us| us >= FSYNC_HANG_US)
+        let pinged = self.pings_to(id).map(|ping| us(duration_from_response(ping.sync_duration)));
+        pinged.chain(own).any(|sync_us| sync_us >= FSYNC_HANG_US)
     }
 
     fn is_working(&self, id: u64) -> bool {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use leasehold_api::duration_from_ms;
 use leasehold_api::pb::admin::v1::PingResponse;
 use leasehold_api::pb::{lease::v1 as lease, store::v1 as store};
 use leasehold_types::StoreRefusal;
@@ -278,8 +279,8 @@ impl Cluster {
             applied_index: view.term * 100,
             revision: 1,
             last_token: if self.follows(id) { LAST_TOKEN } else { 1 },
-            sync_us: self.sync_us(id),
-            round_trips_us: probed.map(|(to, _)| (*to, 1)).collect(),
+            sync_duration: Some(duration_from_ms(self.sync_ms(id))),
+            round_trips: probed.map(|(to, _)| (*to, duration_from_ms(1))).collect(),
             ..Default::default()
         });
         if machine.knows_its_removal {
@@ -288,8 +289,8 @@ impl Cluster {
         server
     }
 
-    fn sync_us(&self, id: Id) -> u64 {
-        if self.has_disk(id, Disk::Hanging) { 5_000_000 } else { 0 }
+    fn sync_ms(&self, id: Id) -> u64 {
+        if self.has_disk(id, Disk::Hanging) { 5_000 } else { 0 }
     }
 
     fn ping(&self, from: Id, to: Id) -> PingResponse {
@@ -306,7 +307,7 @@ impl Cluster {
             error: if is_lossy { failed.error } else { String::new() },
             has_old_disk: false,
             unreachable_node_ids: unreachable.copied().collect(),
-            sync_us: self.sync_us(to),
+            sync_duration: Some(duration_from_ms(self.sync_ms(to))),
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use leasehold_api::duration_from_ms;
 use leasehold_api::pb::admin::v1::{Certificate, ConfiguredSetting, LimitRefusal, LimitUsage};
 
 use super::cluster::{Cluster, Disk, Event, LAST_TOKEN, Loss, Store, address};
@@ -119,10 +120,13 @@ async fn each_fault_of_a_node_is_reported_from_its_threshold_on() {
     let rows: &[Row] = &[
         (|it| it.drift_ppm = 1_001, "Down CLOCK_RATE"),
         (|it| it.drift_ppm = -1_001, "Down CLOCK_RATE"),
-        (|it| it.node().sync_us = 4_999_999, "Warning SLOW_DISK"),
-        (|it| it.node().sync_us = 5_000_000, "Degraded DISK_HANGS, Warning SLOW_DISK"),
+        (|it| it.node().sync_duration = Some(duration_from_ms(4_999)), "Warning SLOW_DISK"),
         (
-            |it| *it.node().round_trips_us.values_mut().last().unwrap() = 100_001,
+            |it| it.node().sync_duration = Some(duration_from_ms(5_000)),
+            "Degraded DISK_HANGS, Warning SLOW_DISK",
+        ),
+        (
+            |it| *it.node().round_trips.values_mut().last().unwrap() = duration_from_ms(101),
             "Warning SLOW_LINK",
         ),
         (|it| it.latency_ms = 900, ""),
@@ -143,7 +147,7 @@ async fn each_fault_of_a_node_is_reported_from_its_threshold_on() {
         (|it| set_keys(it, "ca"), "Down GRANT_KEY, Down GRANT_KEY, Warning SERVERS_DIFFER"),
         (|it| set_keys(it, ""), "Down GRANT_KEY, Down GRANT_KEY, Warning SERVERS_DIFFER"),
         // The other nodes are more up to date.
-        (|it| it.node().grace_period_ms = 1, ""),
+        (|it| it.node().grace_period_remaining = Some(duration_from_ms(1)), ""),
         (|it| it.node().last_token = 1, ""),
     ];
     check_rows(0..3, rows).await;
@@ -196,7 +200,10 @@ async fn a_partly_secured_cluster_gets_a_warning_for_each_missing_protection() {
 #[tokio::test(start_paused = true)]
 async fn a_fault_of_all_running_nodes_is_listed_before_the_stopped_node() {
     let rows: &[Row] = &[
-        (|it| it.node().grace_period_ms = 1, "Down GRACE_PERIOD, Degraded MEMBER_MISSING"),
+        (
+            |it| it.node().grace_period_remaining = Some(duration_from_ms(1)),
+            "Down GRACE_PERIOD, Degraded MEMBER_MISSING",
+        ),
         (|it| it.node().members.clear(), "Down NO_ANSWER"),
         // The nodes lag behind the test commit, so the store is not ahead.
         (|it| (it.node().revision, it.node().last_token) = (0, 1), "Degraded MEMBER_MISSING"),

@@ -201,8 +201,9 @@ impl Scenario {
         // with less delay.
         let is_same = |(again, first): (&WatchEvent, &WatchEvent)| {
             let mut corrected = again.clone();
-            corrected.time_ms = first.time_ms;
-            Duration::from_millis(again.time_ms.abs_diff(first.time_ms)) < LATENCY_MAX
+            corrected.time = first.time;
+            again.time.duration_since(first.time).unwrap_or_else(|earlier| earlier.duration())
+                < LATENCY_MAX
                 && corrected == *first
         };
         match again.len() == events.len() && again.iter().zip(events).all(is_same) {

@@ -1,4 +1,4 @@
-//! Checked conversions of `google.protobuf.Duration`.
+//! Checked conversions of `google.protobuf.Duration` and `google.protobuf.Timestamp`.
 
 use std::time::Duration;
 
@@ -39,6 +39,31 @@ pub fn std_from_duration(
     }
 }
 
+/// Converts a protobuf duration to milliseconds, rounded up. Saturates at `u64::MAX`.
+///
+/// # Errors
+/// As for [`std_from_duration`].
+pub fn ms_from_duration(
+    field: &'static str,
+    duration: &prost_types::Duration,
+) -> Result<u64, BadField> {
+    let ms = std_from_duration(field, duration)?.as_nanos().div_ceil(1_000_000);
+    Ok(u64::try_from(ms).unwrap_or(u64::MAX))
+}
+
+/// Reads a duration that a server has reported. An absent or invalid one is zero.
+pub fn duration_from_response(duration: Option<prost_types::Duration>) -> Duration {
+    duration.and_then(|duration| std_from_duration("", &duration).ok()).unwrap_or_default()
+}
+
+/// Converts a Unix time in milliseconds to a protobuf timestamp. A later time than the year 9999
+/// becomes its last millisecond, because the response could otherwise not be written as JSON.
+pub fn timestamp_from_ms(unix_ms: u64) -> prost_types::Timestamp {
+    let prost_types::Duration { seconds, nanos } =
+        duration_from_ms(unix_ms.min(253_402_300_799_999));
+    prost_types::Timestamp { seconds, nanos }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -55,6 +80,21 @@ mod tests {
         for (seconds, nanos) in [(-1, 0), (0, -1), (0, 1_000_000_000), (i64::MIN, i32::MIN)] {
             assert_eq!(read(seconds, nanos).expect_err("no duration").field, "ttl");
         }
+    }
+
+    #[test]
+    fn milliseconds_are_rounded_up_so_that_a_grace_period_is_never_too_short() {
+        let ms = |seconds, nanos| ms_from_duration("", &prost_types::Duration { seconds, nanos });
+        assert_eq!(
+            [ms(0, 0), ms(0, 1), ms(2, 0), ms(i64::MAX, 0)],
+            [0, 1, 2_000, u64::MAX].map(Ok)
+        );
+    }
+
+    #[test]
+    fn a_timestamp_keeps_its_milliseconds_and_stays_within_rfc_3339() {
+        assert_eq!(timestamp_from_ms(1_798_427_565_120).to_string(), "2026-12-28T03:12:45.120Z");
+        assert_eq!(timestamp_from_ms(u64::MAX).to_string(), "9999-12-31T23:59:59.999Z");
     }
 
     #[test]
