@@ -248,6 +248,16 @@ mod tests {
         }
     }
 
+    #[test]
+    fn a_data_command_offers_a_proof_exactly_if_it_takes_a_token() {
+        let mut root = Cli::command();
+        root.build();
+        for command in root.find_subcommand("data").unwrap().get_subcommands() {
+            let has = |name| command.get_arguments().any(|it| it.get_long() == Some(name));
+            assert_eq!(has("proof"), has("token"), "{}", command.get_name());
+        }
+    }
+
     /// What `LINE --help` prints, independent of the terminal and the environment.
     fn help_of(line: &str) -> String {
         let root = help::with_groups(Cli::command().term_width(100));

@@ -3,7 +3,7 @@
 use std::io::Read;
 
 use leasehold_client::{Entry, Mutation, StoreClient, WriteResult};
-use leasehold_types::{FencingToken, GrantProof};
+use leasehold_types::FencingToken;
 use serde::Serialize;
 
 use crate::common::Common;
@@ -13,11 +13,20 @@ use crate::lock::environment::OuterLease;
 use crate::output::{Format, Show, print_bytes};
 
 #[derive(Debug, clap::Args)]
+struct ProofArg {
+    /// Proof that the token was granted, as `acquire --output json` prints it; some stores need it
+    #[arg(long, env = "LEASEHOLD_PROOF", hide_env_values = true)]
+    proof: Option<String>,
+}
+
+#[derive(Debug, clap::Args)]
 struct WriteArgs {
     /// The lease's token [default: the token of a surrounding `leasehold lock` of this resource or
     /// slot]
     #[arg(long, allow_negative_numbers = true)]
     token: Option<u64>,
+    #[command(flatten)]
+    proof: ProofArg,
     /// Sequence number of this write under its token, so that a retry is not applied twice; 0 for
     /// none
     #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
@@ -71,6 +80,8 @@ pub(super) struct GetArgs {
     /// value [default: the token of a surrounding `leasehold lock` of this resource or slot]
     #[arg(long, allow_negative_numbers = true)]
     token: Option<u64>,
+    #[command(flatten)]
+    proof: ProofArg,
     /// If the key does not exist, print this value and exit with 0
     #[arg(long, value_name = "VALUE", allow_hyphen_values = true)]
     default: Option<String>,
@@ -87,6 +98,8 @@ pub(super) struct ListArgs {
     /// `leasehold lock` of this resource or slot]
     #[arg(long, allow_negative_numbers = true)]
     token: Option<u64>,
+    #[command(flatten)]
+    proof: ProofArg,
 }
 
 #[derive(Debug, Serialize)]
@@ -137,13 +150,13 @@ impl Show for EntryOutput {
 
 pub(super) struct Store<'a> {
     pub(super) common: &'a Common,
-    pub(super) proof: Option<GrantProof>,
 }
 
 impl Store<'_> {
     /// The client for a request under `lease`.
-    fn client(&self, lease: Option<&OuterLease>) -> Result<StoreClient, Failure> {
-        let proof = lease.and_then(|lease| lease.proof).or(self.proof);
+    fn client(&self, lease: Option<&OuterLease>, given: &ProofArg) -> Result<StoreClient, Failure> {
+        let given = given.proof.as_deref().filter(|hex| !hex.is_empty());
+        let proof = lease.and_then(|lease| lease.proof).or(given.map(str::parse).transpose()?);
         Ok(self.common.store_client(&self.common.cluster_id)?.with_proof(proof))
     }
 
@@ -152,6 +165,7 @@ impl Store<'_> {
         &self,
         resource: &str,
         given: Option<u64>,
+        proof: &ProofArg,
     ) -> Result<(StoreClient, Option<FencingToken>), Failure> {
         let lease = match outer_lease(resource, given) {
             // The lease on one slot does not cover the whole resource, which anyone may read.
@@ -159,7 +173,7 @@ impl Store<'_> {
             lease => lease?,
         };
         let token = given.or(lease.as_ref().map(|lease| lease.token));
-        Ok((self.client(lease.as_ref())?, token.map(connect::token).transpose()?))
+        Ok((self.client(lease.as_ref(), proof)?, token.map(connect::token).transpose()?))
     }
 
     pub(super) async fn put(&self, args: &ValueArgs) -> Result<Exit, Failure> {
@@ -202,7 +216,7 @@ impl Store<'_> {
             Some(version) => mutation.expecting(version),
             None => mutation,
         });
-        let client = self.client(lease.as_ref())?;
+        let client = self.client(lease.as_ref(), &write.proof)?;
         let WriteResult { mark, revision, .. } = client
             .write_with(resource, token, write.sequence, mutations.into_iter().collect())
             .await?;
@@ -211,7 +225,7 @@ impl Store<'_> {
     }
 
     pub(super) async fn get(&self, args: &GetArgs) -> Result<Exit, Failure> {
-        let (client, token) = self.reader(&args.resource, args.token)?;
+        let (client, token) = self.reader(&args.resource, args.token, &args.proof)?;
         let got = client.get(&args.resource, &args.key, token).await;
         let got = got.map_err(|error| read_failure(error, token))?;
         let default = || {
@@ -231,7 +245,7 @@ impl Store<'_> {
     }
 
     pub(super) async fn list(&self, args: &ListArgs) -> Result<Exit, Failure> {
-        let (client, token) = self.reader(&args.resource, args.token)?;
+        let (client, token) = self.reader(&args.resource, args.token, &args.proof)?;
         let entries = client.list(&args.resource, &args.prefix, token).await;
         for entry in entries.map_err(|error| read_failure(error, token))? {
             self.common.output.show(&EntryOutput::from(entry))?;

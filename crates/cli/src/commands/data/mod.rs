@@ -49,16 +49,6 @@ Examples:
   leasehold data lower-floor --mistyped               # after a mistyped floor
   leasehold data install-sql postgresql://admin@db.corp/orders")]
 pub(crate) struct DataArgs {
-    /// Proof that the token was granted, as `acquire --output json` prints it; some stores need it
-    #[arg(
-        long,
-        global = true,
-        env = "LEASEHOLD_PROOF",
-        default_value = "",
-        hide_default_value = true,
-        hide_env_values = true
-    )]
-    proof: String,
     #[command(subcommand)]
     verb: DataCommand,
 }
@@ -188,11 +178,7 @@ struct Mistyped {
 }
 
 pub(crate) async fn run(common: &Common, args: &DataArgs) -> Result<Exit, Failure> {
-    let proof = match args.proof.as_str() {
-        "" => None,
-        proof => Some(proof.parse()?),
-    };
-    let store = Store { common, proof };
+    let store = Store { common };
     match &args.verb {
         DataCommand::Put(put) => store.put(put).await,
         DataCommand::Append(append) => store.append(append).await,
