@@ -156,7 +156,7 @@ func (f *FencedStore) Write(ctx context.Context, mutations ...Mutation) (version
 //
 // Work that fails is not recorded. If the process dies between the work and the record, the next holder does the work
 // again. So work must return an error if it stops early.
-func (f *FencedStore) Once(ctx context.Context, run string, work func(context.Context) error) (hasRun bool, err error) {
+func (f *FencedStore) Once(ctx context.Context, run string, work func(context.Context) error) (called bool, err error) {
 	key := "once/" + run
 	record, err := f.writeRequest(Put(key, []byte("done")))
 	if err != nil {

@@ -118,7 +118,7 @@ func TestAcquireAllLeavesNoLeaseAndNoLockDelayAfterARefusal(t *testing.T) {
 	matches(t, context.Cause(set.Context()), leasehold.ErrLost)
 	must(t, set.Abandon(t.Context()))
 	resources, err := client.List(t.Context(), prefix)
-	if must(t, err); !slices.Equal(resources, []leasehold.Resource{{Name: a}}) {
+	if must(t, err); !slices.Equal(resources, []leasehold.ResourceStatus{{Resource: a}}) {
 		t.Fatalf("got %v, want only a lock-delay", resources)
 	}
 }

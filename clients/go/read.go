@@ -53,9 +53,9 @@ func (c *Client) get(
 	})
 }
 
-// A Resource is an item of [Client.List].
-type Resource struct {
-	Name        string
+// A ResourceStatus is an item of [Client.List].
+type ResourceStatus struct {
+	Resource    string
 	Holder      *Holder // the oldest holder; nil during a lock-delay, or if all waiters are disconnected
 	HolderCount int     // the number of leases
 	QueueLength int     // the number of waiting claims
@@ -63,7 +63,7 @@ type Resource struct {
 
 // List returns the resources in use whose names start with prefix, in byte order. It needs the "inspect" permission. It
 // reads 1,000 resources at a time, so a longer list is not a snapshot.
-func (c *Client) List(ctx context.Context, prefix string) ([]Resource, error) {
+func (c *Client) List(ctx context.Context, prefix string) ([]ResourceStatus, error) {
 	if err := checkText("the prefix", prefix); err != nil {
 		return nil, err
 	}
@@ -73,9 +73,9 @@ func (c *Client) List(ctx context.Context, prefix string) ([]Resource, error) {
 	if err != nil {
 		return nil, err
 	}
-	var resources []Resource
+	var resources []ResourceStatus
 	for _, state := range listing.response.Resources {
-		resource := Resource{Name: state.Resource, HolderCount: state.HolderCount, QueueLength: state.QueueLength}
+		resource := ResourceStatus{Resource: state.Resource, HolderCount: state.HolderCount, QueueLength: state.QueueLength}
 		if state.Lease != nil {
 			resource.Holder = state.Lease.holder()
 		}

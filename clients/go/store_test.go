@@ -190,12 +190,12 @@ func TestOnceRecordsOnlySuccessfulRunsEvenIfTheLeaseHasEnded(t *testing.T) {
 	store := openStore(t)
 	for round, result := range []error{errWork, nil, nil} {
 		lease := acquire(t, client, resource, leasehold.Options{})
-		hasRun, err := store.Fenced(lease).Once(lease.Context(), "today", func(context.Context) error {
+		called, err := store.Fenced(lease).Once(lease.Context(), "today", func(context.Context) error {
 			must(t, lease.Release(t.Context()))
 			return result
 		})
-		if err != result || hasRun != (round < 2) {
-			t.Fatalf("round %d: got %v and %v", round, hasRun, err)
+		if err != result || called != (round < 2) {
+			t.Fatalf("round %d: got %v and %v", round, called, err)
 		}
 	}
 }

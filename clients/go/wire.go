@@ -143,11 +143,11 @@ type getResponse struct {
 }
 
 type resourceState struct {
-	Resource             string
-	Lease                *wireLease
-	OtherLeases          []wireLease
+	Resource                 string
+	Lease                    *wireLease
+	OtherLeases              []wireLease
 	HolderCount, QueueLength int `json:",string"`
-	LockDelayEndsIn      duration
+	LockDelayEndsIn          duration
 }
 
 type listRequest struct {

@@ -134,7 +134,7 @@ func list(r request) {
 	resources, err := client.List(context.Background(), r.Prefix)
 	names := []string{}
 	for _, resource := range resources {
-		names = append(names, resource.Name)
+		names = append(names, resource.Resource)
 	}
 	answer(r, object{"resources": names}, err)
 }
