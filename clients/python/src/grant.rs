@@ -33,13 +33,11 @@ impl TryFrom<Grant> for library::Grant {
     type Error = BadField;
 
     fn try_from(grant: Grant) -> Result<Self, BadField> {
-        Ok(Self {
-            fenced_as: grant.fenced_as,
-            token: FencingToken::from_wire(grant.token)?,
-            cluster_id: grant.cluster_id,
-            proof: (!grant.proof.is_empty()).then(|| grant.proof.parse()).transpose()?,
-            is_shared: grant.shared,
-        })
+        let mut checked = Self::new(grant.fenced_as, FencingToken::from_wire(grant.token)?);
+        checked.cluster_id = grant.cluster_id;
+        checked.proof = (!grant.proof.is_empty()).then(|| grant.proof.parse()).transpose()?;
+        checked.is_shared = grant.shared;
+        Ok(checked)
     }
 }
 

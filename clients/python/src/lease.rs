@@ -103,7 +103,7 @@ impl SharedGuard {
 impl Drop for SharedGuard {
     fn drop(&mut self) {
         if let Some(guard) = self.guard.take().and_then(Arc::into_inner) {
-            guard.leave();
+            guard.detach();
         }
     }
 }

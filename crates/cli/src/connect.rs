@@ -6,7 +6,7 @@
 use std::sync::{Arc, OnceLock};
 
 use leasehold_admin::{Admin, Inspector};
-use leasehold_client::{Client, ClientConfig, StoreClient, StoreConfig};
+use leasehold_client::{Client, ClientConfig, StoreClient};
 use leasehold_net::{Connector, TcpConnector, TlsConnector, TlsFiles};
 use leasehold_types::{FencingToken, with_causes};
 
@@ -96,7 +96,11 @@ impl Common {
             ));
         }
         let (endpoints, cluster_id) = (self.store.clone(), cluster_id.to_owned());
-        Ok(StoreClient::with_config(StoreConfig { endpoints, cluster_id, ..self.client_config() })?)
+        Ok(StoreClient::with_config(ClientConfig {
+            endpoints,
+            cluster_id,
+            ..self.client_config()
+        })?)
     }
 }
 

@@ -119,7 +119,7 @@ impl From<std::io::Error> for Failure {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        let may_have_applied = matches!(&error, Error::Fault(fault) if !fault.surely_not_applied());
+        let may_have_applied = error.may_have_applied();
         Self { may_have_applied, ..Self::new(error.exit_code(), error.reason(), error) }
     }
 }
@@ -153,4 +153,29 @@ pub(crate) fn with_advice(error: impl Into<Failure>, code: u8, advice: &str) -> 
         failure.message += advice;
     }
     failure
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_newer_servers_refusal_may_have_taken_effect_unless_it_denies_this() {
+        for (metadata, expected) in [(Some(("applied", "no")), false), (None, true)] {
+            let refusal = leasehold_api::Failure {
+                code: tonic::Code::FailedPrecondition,
+                reason: "NOVA".into(),
+                message: String::new(),
+                metadata: metadata
+                    .map(|(key, value)| (key.into(), value.into()))
+                    .into_iter()
+                    .collect(),
+                retry_after: None,
+            };
+            assert_eq!(
+                Failure::from(Error::from(refusal.into_status())).may_have_applied,
+                expected
+            );
+        }
+    }
 }

@@ -9,8 +9,9 @@ use leasehold_types::{Address, BadField, ClusterId, Holder, with_causes};
 
 use crate::random::{Random, SystemRandom};
 
-/// Configuration of a [`Client`](crate::Client). Set the fields that you need, and end with
-/// `..ClientConfig::default()`, because later versions can add fields.
+/// Configuration of a [`Client`](crate::Client) or a [`StoreClient`](crate::StoreClient). Set the
+/// fields that you need, and end with `..ClientConfig::default()`, because later versions can add
+/// fields.
 #[derive(Clone, Debug)]
 pub struct ClientConfig {
     /// Addresses of 1 to 64 nodes, as `host:port`, `http://host:port` or, with TLS,
@@ -77,7 +78,7 @@ impl ClientConfig {
     ///
     /// # Errors
     /// As for [`from_env`](Self::from_env), but the required variable is `LEASEHOLD_STORE`.
-    pub fn store_from_env() -> Result<StoreConfig, BadField> {
+    pub fn store_from_env() -> Result<Self, BadField> {
         Self::with_addresses_from("LEASEHOLD_STORE")
     }
 
@@ -123,15 +124,6 @@ pub(crate) fn required_env_var(
 ) -> Result<String, BadField> {
     env_var(name).ok_or_else(|| BadField::new(name, "nothing", allowed))
 }
-
-/// Configuration of a [`StoreClient`](crate::StoreClient), which ignores `holder`.
-///
-/// * `endpoints` are stores with the same database. Only stores whose data is in PostgreSQL can
-///   share a database.
-/// * `cluster_id` identifies the cluster that issues the tokens, because a store refuses tokens
-///   from other clusters. An empty id skips this check. A [`FencedStore`](crate::FencedStore) uses
-///   the id from its lease instead.
-pub type StoreConfig = ClientConfig;
 
 /// A validated [`ClientConfig`].
 #[derive(Clone, Debug)]

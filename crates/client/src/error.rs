@@ -111,6 +111,16 @@ impl Error {
         matches!(self.reason(), "HELD" | "IN_LOCK_DELAY" | "WAIT_OVER")
     }
 
+    /// Whether the request may have taken effect: after some faults, and after a newer server's
+    /// refusal that does not rule this out.
+    pub const fn may_have_applied(&self) -> bool {
+        match self {
+            Self::Fault(fault) => !fault.surely_not_applied(),
+            Self::Refused(Refusal::Unknown(error)) => !error.codes.surely_not_applied,
+            _ => false,
+        }
+    }
+
     /// Whether this is a transient fault, which can resolve without an operator.
     pub const fn is_outage(&self) -> bool {
         matches!(self, Self::Fault(fault) if !matches!(fault, Fault::OtherCluster { .. }))
@@ -241,11 +251,13 @@ pub enum LostReason {
     /// of [`StoreRefusal::StaleToken`].
     #[error("the store refused its token {token}, because it has seen token {mark_token}")]
     #[expect(missing_docs, reason = "the refusal explains the fields")]
+    #[non_exhaustive]
     StaleToken { token: u64, mark_token: u64, mark_sequence: u64 },
     /// A store refused the token, because it was restored, adopted or pruned after the grant. The
     /// fields are those of [`StoreRefusal::BelowFloor`].
     #[error("the store refused its token {token}, because it accepts only {floor} or higher")]
     #[expect(missing_docs, reason = "the refusal explains the fields")]
+    #[non_exhaustive]
     BelowFloor { token: u64, floor: u64 },
     /// The cluster reported that the lease has ended.
     #[error("the cluster ended the lease: {0}")]

@@ -8,6 +8,7 @@ use crate::config::{env_var, required_env_var};
 /// [`StoreClient::fenced_by`](crate::StoreClient::fenced_by), a process can write under another
 /// process's lease. A grant cannot renew, check or end that lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Grant {
     /// The name under which storage compares tokens: the resource, or `jobs/pool#3` for a slot.
     pub fenced_as: String,
@@ -22,6 +23,13 @@ pub struct Grant {
 }
 
 impl Grant {
+    /// Creates the grant of an exclusive lease or a slot, without a cluster id or a proof. Set the
+    /// other fields afterwards.
+    pub fn new(fenced_as: impl Into<String>, token: FencingToken) -> Self {
+        let fenced_as = fenced_as.into();
+        Self { fenced_as, token, cluster_id: String::new(), proof: None, is_shared: false }
+    }
+
     /// Reads the grant that `leasehold lock` passes to its child process. Requires only
     /// `LEASEHOLD_RESOURCE` and `LEASEHOLD_TOKEN`, because scripts set these two after `leasehold
     /// acquire`.

@@ -4,6 +4,7 @@
 use leasehold_api::pb::store::v1::StatusRequest;
 use leasehold_api::pb::store::v1::store_service_client::StoreServiceClient;
 pub use leasehold_net::{Channel, Runtime, Tokio};
+pub use leasehold_types::with_causes;
 use leasehold_types::{Address, ClusterId, Fault};
 
 use crate::error::{Error, Loss};
@@ -12,7 +13,7 @@ pub use crate::lease::acquire::TTL_DEFAULT;
 pub use crate::lease::claim::WorkReport;
 use crate::lease::client::Client;
 use crate::lease::guard::LeaseGuard;
-pub use crate::lease::validity::{Validity, valid_until_from_response};
+pub use crate::lease::validity::{Moment, Validity, valid_until_from_response};
 pub use crate::random::Random;
 pub use crate::recipes::shards::Offer;
 use crate::recipes::shards::Shards;

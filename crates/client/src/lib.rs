@@ -99,6 +99,7 @@
 //! * [`Error::Fault`] means that there was no definite response in time.
 //! * [`Error::Refused`] and [`Error::WaitOver`] are definite rejections. No earlier attempt of the
 //!   same request can take effect any more.
+//! * [`Error::may_have_applied`] says whether a failed request may still have taken effect.
 //!
 //! A newer server can add errors. They become [`Fault::Unknown`](types::Fault::Unknown) or
 //! [`Refusal::Unknown`](types::Refusal::Unknown), and [`Error::reason`] is the server's reason.
@@ -153,7 +154,7 @@ pub mod testing;
 mod tests;
 mod transport;
 
-pub use config::{ClientConfig, StoreConfig};
+pub use config::ClientConfig;
 pub use error::{Error, Loss, LostReason, WaitOver};
 pub use grant::Grant;
 pub use lease::acquire::AcquireBuilder;
@@ -163,7 +164,7 @@ pub use lease::monitor::Stats;
 pub use lease::unary::{
     CancelResult, LeaseStatus, Listing, ReleaseResult, ResourceStatus, WaitingStatus,
 };
-pub use lease::validity::{LeaseState, Moment};
+pub use lease::validity::LeaseState;
 pub use lease::watch::{Watch, WatchEvent, WatchEventKind};
 pub use leasehold_net::{Connector, LoadError, TcpConnector, TlsConnector, TlsFiles};
 pub use recipes::acquire_all::LeaseSet;
@@ -173,14 +174,16 @@ pub use store::client::StoreClient;
 pub use store::fenced::FencedStore;
 pub use store::types::{Entry, Mark, Mutation, ReadResult, StoreStatus, WriteResult};
 
-/// The values in results and errors: names, tokens, refusals, faults and clock readings.
+/// The values in results and errors: names, tokens, refusals and faults.
+///
+/// A later version can add fields to these structs, and to the variants of the errors. So do not
+/// build them from their fields, and end each pattern with `..`.
 pub mod types {
-    pub use leasehold_clock::{Clock, MachineClock, Reading};
     pub use leasehold_types::{
         AccessRefusal, Address, BadField, ClaimAnswer, ClaimState, ClusterId, EndReason, Fault,
         FencingToken, GrantProof, HeldBy, Holder, LeaseInLockDelay, LeaseKind, LeaseTtl,
         LimitReached, Note, PrincipalName, Refusal, RequestId, ResourceName, Revision, SlotCount,
-        SlotMap, StoreRefusal, UnknownError, WatchRefusal, with_causes,
+        SlotMap, StoreRefusal, UnknownError, WatchRefusal,
     };
 }
 

@@ -47,12 +47,14 @@ impl BadField {
 
     /// The same error for a field nested in `parent`. Its name becomes `parent.field`.
     #[must_use]
+    #[doc(hidden)]
     pub fn inside(self, parent: &str) -> Self {
         let field = format!("{parent}.{}", self.field);
         Self { field: field.into(), ..self }
     }
 
     /// The error's machine-readable codes.
+    #[doc(hidden)]
     pub const fn codes(&self) -> Codes {
         Codes {
             reason: Self::REASON,

@@ -55,7 +55,7 @@ pub struct ClaimAnswer {
     pub resource: ResourceName,
     /// The holder.
     pub holder: Holder,
-    /// The claim's request id.
+    /// The claim's request id. It is all zeros in the result of a read, because it is secret.
     pub request: RequestId,
     /// The ttl in effect, which may differ from the requested one.
     pub ttl: LeaseTtl,
@@ -71,6 +71,7 @@ pub struct ClaimAnswer {
     /// The proof of the grant. The server adds it, because the state machine knows no keys.
     pub proof: Option<GrantProof>,
     /// Whether a caller other than the owner renewed the lease by its token. Set only on servers.
+    #[doc(hidden)]
     pub is_foreign: bool,
     /// Whether an operator has revoked the lease. It stays valid for `valid_for_ms`, but no renewal
     /// extends it.

@@ -48,6 +48,7 @@ impl Address {
 
     /// Quotes an invalid address for an error. Hides everything before an `@` and after an `=`,
     /// because a URL or a connection string can have a password there.
+    #[doc(hidden)]
     pub fn quote(text: &str) -> String {
         let start = text.rfind('@').unwrap_or(0);
         let end = text.find('=').map_or(text.len(), |at| at + 1);
@@ -70,17 +71,20 @@ impl Address {
     /// One of the IP addresses of this name, written `name@ip:port`. It is only for connecting:
     /// [`Self::new`] refuses this form.
     #[must_use]
+    #[doc(hidden)]
     pub fn pinned_to(&self, ip: IpAddr) -> Self {
         let ip = if ip.is_ipv6() { format!("[{ip}]") } else { ip.to_string() };
         Self(format!("{}@{ip}:{}", self.host(), self.port()).into())
     }
 
     /// Whether this address comes from [`Self::pinned_to`].
+    #[doc(hidden)]
     pub fn is_pinned(&self) -> bool {
         self.0.contains('@')
     }
 
     /// Whether both have the same host and port, pinned or not.
+    #[doc(hidden)]
     pub fn has_same_host_and_port(&self, other: &Self) -> bool {
         (self.host(), self.port()) == (other.host(), other.port())
     }

@@ -41,6 +41,7 @@ impl ClusterId {
     }
 
     /// Parses an optional id. An empty string gives `None`.
+    #[doc(hidden)]
     pub fn parse_optional(text: &str) -> Result<Option<Self>, BadField> {
         match text.is_empty() {
             true => Ok(None),
@@ -49,6 +50,7 @@ impl ClusterId {
     }
 
     /// The id of a new cluster: its name, and 64 random bits.
+    #[doc(hidden)]
     pub fn generate(name: &Name, random: u64) -> Self {
         Self(format!("{name}-{random:016x}").into())
     }
@@ -279,6 +281,7 @@ impl GrantProof {
     }
 
     /// Parses an optional proof. An empty slice gives `None`.
+    #[doc(hidden)]
     pub fn from_optional(bytes: &[u8]) -> Result<Option<Self>, BadField> {
         match (bytes.is_empty(), bytes.try_into()) {
             (true, _) => Ok(None),

@@ -29,6 +29,7 @@ impl FencingToken {
     ///
     /// # Errors
     /// [`BadField`] if the value is 0.
+    #[doc(hidden)]
     pub fn from_wire(value: u64) -> Result<Self, BadField> {
         Self::new(value)
             .ok_or_else(|| BadField::new("token", "0", "1 or more: the token of a lease"))
@@ -100,6 +101,7 @@ impl LeaseTtl {
     /// Longest ttl of a claim while it waits: 30 s. It is short so that the claims of dead clients
     /// soon leave the queue. Otherwise the resource could be granted to several dead clients in a
     /// row, and each would block it for hours.
+    #[doc(hidden)]
     pub const WAITING_MAX: Self = Self(30_000);
 
     /// Checks the bounds.

@@ -235,7 +235,7 @@ fn advice_for(asked: &ResourceName) -> String {
     }
 }
 
-/// Why a claim ended.
+/// Why a claim ended. For any other cause, a newer server's error is [`Refusal::Unknown`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum EndReason {
     /// Released by its token.

@@ -19,6 +19,7 @@ pub struct SlotMap {
 
 impl SlotMap {
     /// The maximum number of leases and lock-delays in all maps of one response.
+    #[doc(hidden)]
     pub const LEASES_MAX: usize = 4_096;
 
     /// The slots below `complete_below` that are free or in lock-delay, in ascending order.

@@ -108,6 +108,7 @@ macro_rules! table {
 
         impl $name {
             /// The reasons of all variants.
+            #[doc(hidden)]
             pub const REASONS: &[&str] = &[$($reason,)*];
 
             /// The exit code of the variant with this reason.
@@ -120,6 +121,7 @@ macro_rules! table {
             }
 
             /// The machine-readable codes.
+            #[doc(hidden)]
             pub const fn codes(&self) -> $crate::table::Codes {
                 match self {
                     $(Self::$variant $({ $($field,)* })? => {

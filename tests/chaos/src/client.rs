@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use leasehold_client::internal::Tokio;
-use leasehold_client::{Client, ClientConfig, Connector, StoreClient, StoreConfig, TcpConnector};
+use leasehold_client::{Client, ClientConfig, Connector, StoreClient, TcpConnector};
 use leasehold_history::Recorder;
 use leasehold_testkit::clients::{self, Journal, JournalFile, Prober, Worker, WorkloadConfig};
 use tokio::signal::unix::{SignalKind, signal};
@@ -82,11 +82,11 @@ pub(crate) async fn run(args: ClientArgs) -> Outcome<()> {
         ..ClientConfig::default()
     })?;
     let store = |endpoint: &String| {
-        StoreClient::with_config(StoreConfig {
+        StoreClient::with_config(ClientConfig {
             endpoints: vec![endpoint.clone()],
             request_timeout: Duration::from_secs(4),
             connect_timeout: Duration::from_millis(500),
-            ..StoreConfig::default()
+            ..ClientConfig::default()
         })
     };
     let stores = args.stores.iter().map(store).collect::<Result<Vec<_>, _>>()?;

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use leasehold_client::{StoreClient, StoreConfig};
+use leasehold_client::{ClientConfig, StoreClient};
 use leasehold_testkit::clients::{counter_locations, total};
 
 use crate::Outcome;
@@ -128,7 +128,7 @@ async fn heal_and_check(testbed: &mut Testbed) -> Outcome<()> {
         Vec::from_iter(testbed.cluster.stores.iter().map(|store| store.address.to_string()));
     let client = |endpoint: &String| {
         let endpoints = vec![endpoint.clone()];
-        StoreClient::with_config(StoreConfig {
+        StoreClient::with_config(ClientConfig {
             endpoints,
             request_timeout: TIMEOUT,
             ..Default::default()

@@ -310,7 +310,9 @@ def start_postgresql(directory):
 
 @pytest.mark.long
 def test_two_stores_in_postgresql_refuse_a_late_write_even_after_a_restart(release):
-    release.shell(start_postgresql(release.directory) + release.block("install-sql").rstrip() + " --set store.settings.postgres.allow_unreplicated=true")
+    release.shell(
+        start_postgresql(release.directory) + release.block("install-sql").rstrip() + " --set store.settings.postgres.allow_unreplicated=true"
+    )
     release.wait_until_healthy()
     assert "refused with 73" in release.run_block("status late"), "the late write was accepted"
     old = release.uids("pods", "store")

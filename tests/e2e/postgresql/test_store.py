@@ -274,7 +274,11 @@ def test_a_store_writes_nothing_to_a_frozen_database_and_resumes_afterwards(dire
                 "a refusal",
             )
             before = log_of(store, "frozen")
-            assert [write(), reason(lambda: log_of(store, "frozen", token=2)), log_of(store, "frozen")] == ["DATABASE_UNAVAILABLE", "DATABASE_UNAVAILABLE", before]
+            assert [write(), reason(lambda: log_of(store, "frozen", token=2)), log_of(store, "frozen")] == [
+                "DATABASE_UNAVAILABLE",
+                "DATABASE_UNAVAILABLE",
+                before,
+            ]
             primary.sql(*thaw)
             run(LEASEHOLD, "--store", replica.address(), f"--timeout={TIMEOUT}s", "data", "append", "frozen", "log", "b", "--token=1")
 

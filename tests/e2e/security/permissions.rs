@@ -9,7 +9,7 @@ use leasehold_api::claim_id;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
 use leasehold_api::pb::store::v1::store_service_client::StoreServiceClient;
-use leasehold_client::{Connector, Mutation, StoreClient, StoreConfig, TlsConnector, TlsFiles};
+use leasehold_client::{ClientConfig, Connector, Mutation, StoreClient, TlsConnector, TlsFiles};
 use leasehold_types::FencingToken;
 use tonic::{Code, Request};
 
@@ -423,11 +423,11 @@ async fn limits_apply_per_client() {
         let connector: Arc<dyn Connector> = Arc::new(files.connector(client));
         let endpoint = cluster.store_address().to_owned();
         let cluster_id = granted.cluster_id.clone();
-        let config = StoreConfig {
+        let config = ClientConfig {
             endpoints: vec![endpoint],
             cluster_id,
             connector,
-            ..StoreConfig::default()
+            ..ClientConfig::default()
         };
         StoreClient::with_config(config).unwrap()
     };

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
-use leasehold_client::{Connector, StoreClient, StoreConfig};
+use leasehold_client::{ClientConfig, Connector, StoreClient};
 use leasehold_types::FencingToken;
 
 use super::{ALL_PERMISSIONS, SecurityFiles, channel};
@@ -26,7 +26,7 @@ async fn permissions_and_proofs_cover_slots_and_observers_and_a_reader_cannot_wr
     let endpoints = vec![format!("https://{}", cluster.store_address())];
     let connector = Arc::new(files.connector("bob"));
     let store =
-        StoreClient::with_config(StoreConfig { endpoints, connector, ..StoreConfig::default() })
+        StoreClient::with_config(ClientConfig { endpoints, connector, ..ClientConfig::default() })
             .unwrap();
     assert_eq!(bob.observe("a").next().await, Ok(None));
     assert!(bob.observe("ab").next().await.is_err());
@@ -85,11 +85,11 @@ async fn a_store_with_grant_keys_refuses_forged_tokens_even_during_key_rotation(
     let lease = ann.acquire("data/a").ttl(RENEWED_TTL).await.unwrap();
     let store = |cluster_id: &str| {
         let connector: Arc<dyn Connector> = Arc::new(files.connector("ann"));
-        let config = StoreConfig {
+        let config = ClientConfig {
             endpoints: vec![cluster.store_address().to_owned()],
             cluster_id: cluster_id.to_owned(),
             connector,
-            ..StoreConfig::default()
+            ..ClientConfig::default()
         };
         StoreClient::with_config(config).unwrap()
     };

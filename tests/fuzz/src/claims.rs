@@ -61,7 +61,7 @@ enum Step {
     GiveUp {
         key: u8,
     },
-    Leave {
+    Detach {
         key: u8,
     },
 }
@@ -204,7 +204,7 @@ impl Harness {
                 self.open.clear();
             }
             Step::GiveUp { key } => _ = self.claims.give_up(self.key(*key), now),
-            Step::Leave { key } => self.claims.leave(self.key(*key), now),
+            Step::Detach { key } => self.claims.detach(self.key(*key), now),
         }
     }
 

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use leasehold_client::Moment;
+use leasehold_client::internal::Moment;
 use leasehold_client::internal::valid_until_from_response;
 use leasehold_clock::Reading;
 

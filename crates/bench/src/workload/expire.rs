@@ -44,7 +44,7 @@ pub(super) async fn run(run: &Run) -> Result<Vec<Row>, Error> {
     let all_expire = async {
         while !deadlines.is_empty() {
             let Some(Ok(event)) = watch.next().await else { break };
-            let WatchEventKind::Expired { token: Some(token) } = event.kind else { continue };
+            let WatchEventKind::Expired { token: Some(token), .. } = event.kind else { continue };
             if let Some(deadline) = deadlines.remove(&token.get()) {
                 recorder.record("late", OK, deadline, run.clock.now().saturating_sub(deadline));
             }

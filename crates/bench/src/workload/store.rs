@@ -15,7 +15,7 @@ use leasehold_api::pb::store::v1::store_service_client::StoreServiceClient;
 use leasehold_api::pb::store::v1::{self as pb, Put, WriteRequest};
 use leasehold_client::internal::Channel;
 use leasehold_client::types::FencingToken;
-use leasehold_client::{Mutation, StoreClient, StoreConfig};
+use leasehold_client::{ClientConfig, Mutation, StoreClient};
 
 use super::renew::{Holder, acquire_all, release_all};
 use crate::error::Error;
@@ -83,12 +83,12 @@ async fn links(run: &Run, address: &str) -> Result<Vec<StoreLink>, Error> {
                 StoreLink::Unary(StoreServiceClient::new(channel), run.settings.timeout)
             }
             Transport::Session | Transport::Library => {
-                let store = StoreClient::with_config(StoreConfig {
+                let store = StoreClient::with_config(ClientConfig {
                     endpoints: vec![address.to_owned()],
                     cluster_id: String::new(),
                     request_timeout: run.settings.timeout,
                     connector: run.target.connector.clone(),
-                    ..StoreConfig::default()
+                    ..ClientConfig::default()
                 });
                 StoreLink::Library(store.map_err(|bad| unavailable(bad.to_string()))?)
             }

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use leasehold_client::internal::Moment;
 use leasehold_client::internal::valid_until_from_response;
-use leasehold_client::{Client, Error, LeaseGuard, LostReason, Moment};
+use leasehold_client::{Client, Error, LeaseGuard, LostReason};
 use leasehold_clock::{Clock, MachineClock};
 use leasehold_types::LeaseKind;
 use serde::Serialize;
@@ -107,7 +108,7 @@ pub(crate) async fn run(common: &Common, args: &AcquireArgs) -> Result<Exit, Fai
             say(&format!("leasehold: the slot is {fenced_as}; use this name in stores"))
         }
     }
-    lease.leave();
+    lease.detach();
     Ok(Exit::Done)
 }
 

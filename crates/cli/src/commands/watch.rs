@@ -55,15 +55,15 @@ struct EventLine {
 impl From<WatchEvent> for EventLine {
     fn from(happened: WatchEvent) -> Self {
         let (event, token, ttl) = match happened.kind {
-            WatchEventKind::Granted { token, ttl } => ("granted", Some(token), Some(ttl)),
-            WatchEventKind::Queued { ttl } => ("queued", None, Some(ttl)),
+            WatchEventKind::Granted { token, ttl, .. } => ("granted", Some(token), Some(ttl)),
+            WatchEventKind::Queued { ttl, .. } => ("queued", None, Some(ttl)),
             WatchEventKind::Disconnected => ("disconnected", None, None),
             WatchEventKind::Reconnected => ("reconnected", None, None),
-            WatchEventKind::NoteSet { token } => ("note_set", token, None),
-            WatchEventKind::Revoked { token } => ("revoked", Some(token), None),
-            WatchEventKind::Released { token } if happened.is_forced => ("forced", token, None),
-            WatchEventKind::Released { token } => ("released", token, None),
-            WatchEventKind::Expired { token } => ("expired", token, None),
+            WatchEventKind::NoteSet { token, .. } => ("note_set", token, None),
+            WatchEventKind::Revoked { token, .. } => ("revoked", Some(token), None),
+            WatchEventKind::Released { token, .. } if happened.is_forced => ("forced", token, None),
+            WatchEventKind::Released { token, .. } => ("released", token, None),
+            WatchEventKind::Expired { token, .. } => ("expired", token, None),
             _ => ("other", None, None),
         };
         Self {

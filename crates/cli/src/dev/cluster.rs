@@ -10,7 +10,7 @@ use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use leasehold_admin::{Admin, InitOptions, NodeReport};
-use leasehold_client::{Client, ClientConfig, StoreClient, StoreConfig};
+use leasehold_client::{Client, ClientConfig, StoreClient};
 use leasehold_types::{Address, StoreRefusal};
 use rustix::process::Pid;
 use tempfile::TempDir;
@@ -109,7 +109,7 @@ impl Cluster {
         let endpoints = vec![self.store_address().to_owned()];
         Ok((
             Client::new(config.clone())?,
-            StoreClient::with_config(StoreConfig { endpoints, ..config })?,
+            StoreClient::with_config(ClientConfig { endpoints, ..config })?,
         ))
     }
 

@@ -9,7 +9,7 @@ use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::Duration;
 
-use leasehold_client::Moment;
+use leasehold_client::internal::Moment;
 use leasehold_clock::Reading;
 use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::net::{

@@ -16,7 +16,7 @@
 
 use std::time::Duration;
 
-use leasehold_client::Moment;
+use leasehold_client::internal::Moment;
 use leasehold_clock::Reading;
 use rustix::process::Signal;
 

@@ -13,8 +13,9 @@ use std::os::unix::process::CommandExt;
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
+use leasehold_client::internal::Moment;
 use leasehold_client::internal::expected_loss;
-use leasehold_client::{LeaseGuard, LeaseState, Moment};
+use leasehold_client::{LeaseGuard, LeaseState};
 use leasehold_clock::{Clock, MachineClock, Reading};
 use rustix::process::{Pid, Signal, kill_current_process_group, kill_process};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};

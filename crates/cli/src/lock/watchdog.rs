@@ -22,7 +22,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use leasehold_client::Moment;
+use leasehold_client::internal::Moment;
 use leasehold_clock::{Clock, MachineClock, Reading};
 use rustix::process::Signal;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};

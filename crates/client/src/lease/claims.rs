@@ -141,9 +141,9 @@ impl Claims {
     }
 
     /// Forgets a claim without ending it, so that the lease outlives this client.
-    pub fn leave(&mut self, key: ClaimKey, now: Reading) {
+    pub fn detach(&mut self, key: ClaimKey, now: Reading) {
         self.advance_to(&now);
-        self.update_claim(key, now, |claim, step| claim.leave(step));
+        self.update_claim(key, now, |claim, step| claim.detach(step));
     }
 
     /// Handles a new stream. Renews all claims immediately, because a node pushes only events of

@@ -216,8 +216,8 @@ impl LeaseGuard {
     }
 
     /// Whether the client has learned that an operator has revoked the lease. The holder then has a
-    /// [stop notice](Self::notice). The lease is no longer renewed, and is valid until its
-    /// [`bound`](Self::bound).
+    /// [stop notice](Self::notice). The lease is no longer renewed, and is valid for the time that
+    /// remains in its [`state`](Self::state).
     pub fn is_revoked(&self) -> bool {
         self.lease.view.is_revoked()
     }
@@ -228,9 +228,7 @@ impl LeaseGuard {
     }
 
     /// The moment until which the lease is valid. Each successful renewal moves it forward.
-    ///
-    /// To get the time left, even in another process on this machine:
-    /// `guard.bound().remaining(&MachineClock.read())`.
+    #[doc(hidden)]
     pub fn bound(&self) -> Moment {
         self.lease.view.bound()
     }
@@ -344,17 +342,15 @@ impl LeaseGuard {
         }
     }
 
-    /// Stops renewing, but does not release: the lease remains held until its ttl runs out. Returns
-    /// the moment until which it is valid, which can be much less than a ttl from now. For programs
-    /// that pass the token to another process and exit.
-    pub fn leave(self) -> Moment {
-        let bound = self.bound();
+    /// Stops renewing, but does not release: the lease remains held until its ttl runs out. That can
+    /// be much less than a ttl from now, so read its [`state`](Self::state) first. For programs that
+    /// pass the token to another process and exit.
+    pub fn detach(self) {
         // If the lease has already ended, its release must continue.
         let earlier = self.lease.view.mark_lost(LostReason::Released);
         if self.release.get().is_none() && earlier.is_none_or(|it| it.reason.keeps_claim()) {
-            self.client.session().end(EndRequest::Leave(self.lease.key));
+            self.client.session().end(EndRequest::Detach(self.lease.key));
         }
-        bound
     }
 }
 

@@ -72,7 +72,7 @@ pub(crate) enum EndRequest {
     /// Cancel or release the claim, then report the result.
     Release { key: ClaimKey, report: WorkReport, reply: Option<ReleaseReply> },
     /// Stop renewing the lease without releasing it.
-    Leave(ClaimKey),
+    Detach(ClaimKey),
     /// Stop renewing the lease at this moment.
     RenewUntil(ClaimKey, Moment),
     /// Report whether a lease on this resource is still held.
@@ -242,7 +242,7 @@ impl Session {
                 self.owners.await_release(key, reply);
                 self.claims.finish(key, report, now);
             }
-            Event::Ending(Some(EndRequest::Leave(key))) => self.claims.leave(key, now),
+            Event::Ending(Some(EndRequest::Detach(key))) => self.claims.detach(key, now),
             Event::Ending(Some(EndRequest::RenewUntil(key, end))) => {
                 self.claims.renew_until(key, end, now)
             }

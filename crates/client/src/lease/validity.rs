@@ -76,7 +76,7 @@ pub fn valid_until_from_response(sent: Reading, valid_for: Duration) -> Moment {
     Moment::new(sent, Duration::from_nanos(nanoseconds).saturating_sub(GRANULARITY))
 }
 
-/// The state of a lease.
+/// The state of a lease. Later versions add no states, so a `match` needs no wildcard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseState {
     /// The lease is valid, and the cluster answers renewals.

@@ -55,6 +55,7 @@ pub struct WatchEvent {
 #[non_exhaustive]
 pub enum WatchEventKind {
     /// The claim was granted, so it is now a lease.
+    #[non_exhaustive]
     Granted {
         /// The fencing token of the lease.
         token: FencingToken,
@@ -62,6 +63,7 @@ pub enum WatchEventKind {
         ttl: Duration,
     },
     /// The claim joined the queue.
+    #[non_exhaustive]
     Queued {
         /// The ttl that the cluster applies.
         ttl: Duration,
@@ -72,21 +74,25 @@ pub enum WatchEventKind {
     /// The client of a disconnected claim is back.
     Reconnected,
     /// The claim's note has changed.
+    #[non_exhaustive]
     NoteSet {
         /// The fencing token, if the claim is a lease.
         token: Option<FencingToken>,
     },
     /// An operator has revoked the lease. It is still held, until it is released or expires.
+    #[non_exhaustive]
     Revoked {
         /// The fencing token of the lease.
         token: FencingToken,
     },
     /// The client released or cancelled the claim, or an operator has ended it.
+    #[non_exhaustive]
     Released {
         /// The fencing token, if the claim was a lease.
         token: Option<FencingToken>,
     },
     /// The claim was not renewed in time, or its wait limit has passed.
+    #[non_exhaustive]
     Expired {
         /// The fencing token, if the claim was a lease.
         token: Option<FencingToken>,

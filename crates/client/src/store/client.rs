@@ -17,7 +17,7 @@ use leasehold_types::{
 };
 use tonic::{Response, Status};
 
-use crate::config::{CheckedConfig, StoreConfig};
+use crate::config::{CheckedConfig, ClientConfig};
 use crate::error::Error;
 use crate::store::batch::write_batch;
 use crate::store::types::{Entry, Mutation, ReadResult, StoreStatus, WriteResult};
@@ -53,26 +53,33 @@ impl StoreClient {
     /// # Errors
     /// [`BadField`], if `endpoint` is not a valid address.
     pub fn new(endpoint: &str) -> Result<Self, BadField> {
-        Self::with_config(StoreConfig {
+        Self::with_config(ClientConfig {
             endpoints: vec![endpoint.to_owned()],
-            ..StoreConfig::default()
+            ..ClientConfig::default()
         })
     }
 
-    /// Creates a client with [`StoreConfig::store_from_env`].
+    /// Creates a client with [`ClientConfig::store_from_env`].
     ///
     /// # Errors
-    /// [`BadField`] if [`StoreConfig::store_from_env`] fails, or an address or the cluster id is
+    /// [`BadField`] if [`ClientConfig::store_from_env`] fails, or an address or the cluster id is
     /// invalid.
     pub fn from_env() -> Result<Self, BadField> {
-        Self::with_config(StoreConfig::store_from_env()?)
+        Self::with_config(ClientConfig::store_from_env()?)
     }
 
     /// Checks the configuration and creates a client, which connects when it is first used.
     ///
+    /// * `endpoints` are stores with the same database. Only stores whose data is in PostgreSQL can
+    ///   share a database.
+    /// * `cluster_id` identifies the cluster that issues the tokens, because a store refuses tokens
+    ///   from other clusters. An empty id skips this check. A [`FencedStore`](crate::FencedStore)
+    ///   uses the id from its lease instead.
+    /// * `holder` is ignored.
+    ///
     /// # Errors
-    /// [`BadField`], naming the field of [`StoreConfig`] whose value is not allowed.
-    pub fn with_config(config: StoreConfig) -> Result<Self, BadField> {
+    /// [`BadField`], naming the field of [`ClientConfig`] whose value is not allowed.
+    pub fn with_config(config: ClientConfig) -> Result<Self, BadField> {
         let mut config = CheckedConfig::try_from(config)?;
         // Start at a random store to spread the load.
         if config.endpoints.len() > 1 {

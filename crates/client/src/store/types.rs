@@ -125,12 +125,14 @@ pub struct StoreStatus {
 
 impl StoreStatus {
     /// The highest of the store's floor and the floors of its prefixes.
+    #[doc(hidden)]
     pub fn highest_floor(&self) -> u64 {
         self.floor.max(self.highest_prefix_floor)
     }
 
     /// The highest token that the store has seen, or that is below one of its floors. The cluster
     /// has issued this token, unless it was forged.
+    #[doc(hidden)]
     pub fn last_known_token(&self) -> u64 {
         self.highest_token.max(self.highest_floor().saturating_sub(1))
     }

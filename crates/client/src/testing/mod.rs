@@ -28,7 +28,7 @@ use std::time::Duration;
 use leasehold_types::{ClaimAnswer, ClaimState, FencingToken, Holder, exit_code, split_slot};
 use tokio::task::spawn_blocking;
 
-use crate::{Client, ClientConfig, LeaseGuard, ResourceStatus, StoreClient, StoreConfig};
+use crate::{Client, ClientConfig, LeaseGuard, ResourceStatus, StoreClient};
 use relay::Relay;
 
 /// The time limit for each step. It is long, because the machines that run tests are often busy.
@@ -103,7 +103,7 @@ impl Cluster {
     }
 
     /// Like [`config`](Self::config), for a [`StoreClient`].
-    pub fn store_config(&self) -> StoreConfig {
+    pub fn store_config(&self) -> ClientConfig {
         config_for(self.store.clone())
     }
 

@@ -14,7 +14,7 @@ use tonic::transport::Endpoint;
 use super::support::fake_lease::{CLUSTER_ID, FakeCluster};
 use super::support::fake_store::FakeStore;
 use super::support::{ManualClock, ms, within};
-use crate::{Client, ClientConfig, Error, StoreClient, StoreConfig};
+use crate::{Client, ClientConfig, Error, StoreClient};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
 const TTL: Duration = Duration::from_secs(9);
@@ -137,7 +137,7 @@ async fn two_databases_behind_one_dns_name_are_detected_even_if_they_are_slow() 
     let name = MultiAddressHost::start(&[&[&one], &[&other]], ms(1_200)).await;
     let endpoints = vec![name.endpoint.clone()];
     let store =
-        StoreClient::with_config(StoreConfig { endpoints, connector: name, ..Default::default() });
+        StoreClient::with_config(ClientConfig { endpoints, connector: name, ..Default::default() });
     let written =
         within(store.unwrap().write_with("r", FencingToken::new(5).unwrap(), 1, vec![])).await;
     assert_eq!(written, Err(Error::Store(StoreRefusal::WrongDatabase)));

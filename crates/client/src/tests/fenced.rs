@@ -10,7 +10,7 @@ use futures_util::stream::{self, StreamExt};
 use super::support::fake_lease::{CLUSTER_ID, FakeCluster};
 use super::support::fake_store::{FakeStore, WriteFault};
 use super::support::{ManualClock, client, lost_reason, ms, until, within};
-use crate::{Error, LeaseGuard, LostReason, Mutation, StoreClient, StoreConfig};
+use crate::{ClientConfig, Error, LeaseGuard, LostReason, Mutation, StoreClient};
 use leasehold_types::{FencingToken, StoreRefusal};
 
 const TTL: Duration = Duration::from_secs(9);
@@ -36,10 +36,10 @@ async fn fixture() -> Fixture {
 async fn writes_include_the_token_the_cluster_id_and_a_sequence_starting_at_one() {
     let Fixture { store, address, guard, .. } = fixture().await;
     // The cluster id of the lease overrides the configured one.
-    let config = StoreConfig {
+    let config = ClientConfig {
         endpoints: vec![address],
         cluster_id: "other".into(),
-        ..StoreConfig::default()
+        ..ClientConfig::default()
     };
     let fenced = StoreClient::with_config(config).unwrap().fenced(&guard);
     let written = within(fenced.put("k", "a")).await.unwrap();
@@ -284,7 +284,7 @@ async fn run_faulty_writes(seed: u64, request_timeout: std::time::Duration) -> u
     let mut random = fastrand::Rng::with_seed(seed);
     store.inject_faults((0..random.usize(..20)).map(|_| FAULTS[random.usize(..FAULTS.len())]));
     let config =
-        StoreConfig { endpoints: vec![address], request_timeout, ..StoreConfig::default() };
+        ClientConfig { endpoints: vec![address], request_timeout, ..ClientConfig::default() };
     let client = StoreClient::with_config(config).unwrap();
     let fenced = client.fenced(&guard);
     let (mut written, mut refused) = (String::new(), Vec::new());
@@ -429,10 +429,10 @@ async fn a_write_without_a_sequence_is_retried_only_if_it_was_not_applied() {
 
 #[tokio::test]
 async fn a_call_to_an_unreachable_store_fails_within_the_timeout() {
-    let config = StoreConfig {
+    let config = ClientConfig {
         endpoints: vec!["127.0.0.1:1".into()],
         request_timeout: ms(200),
-        ..StoreConfig::default()
+        ..ClientConfig::default()
     };
     let client = StoreClient::with_config(config).unwrap();
     assert!(matches!(client.status().await, Err(Error::Fault(_))));
@@ -445,9 +445,9 @@ async fn several_stores_are_used_only_if_they_have_the_same_database() {
     second.set_database_id(7);
     let endpoints = vec!["127.0.0.1:1".to_owned(), one, other];
     let client = || {
-        StoreClient::with_config(StoreConfig {
+        StoreClient::with_config(ClientConfig {
             endpoints: endpoints.clone(),
-            ..StoreConfig::default()
+            ..ClientConfig::default()
         })
     };
     let token = FencingToken::new(5).unwrap();
@@ -471,12 +471,12 @@ async fn several_stores_are_used_only_if_they_have_the_same_database() {
 #[test]
 fn store_config_errors_identify_the_invalid_field() {
     let field = |config| StoreClient::with_config(config).unwrap_err().field.into_owned();
-    let good = || StoreConfig { endpoints: vec!["a:1".into()], ..StoreConfig::default() };
-    assert_eq!(field(StoreConfig { endpoints: vec!["a".into()], ..good() }), "endpoints[0]");
-    assert_eq!(field(StoreConfig { cluster_id: "x".repeat(257), ..good() }), "cluster_id");
+    let good = || ClientConfig { endpoints: vec!["a:1".into()], ..ClientConfig::default() };
+    assert_eq!(field(ClientConfig { endpoints: vec!["a".into()], ..good() }), "endpoints[0]");
+    assert_eq!(field(ClientConfig { cluster_id: "x".repeat(257), ..good() }), "cluster_id");
     let zero = Duration::ZERO;
-    assert_eq!(field(StoreConfig { request_timeout: zero, ..good() }), "request_timeout");
-    assert_eq!(field(StoreConfig { connect_timeout: zero, ..good() }), "connect_timeout");
+    assert_eq!(field(ClientConfig { request_timeout: zero, ..good() }), "request_timeout");
+    assert_eq!(field(ClientConfig { connect_timeout: zero, ..good() }), "connect_timeout");
 }
 
 #[tokio::test]
@@ -503,7 +503,7 @@ async fn a_write_is_not_authenticated_only_if_every_store_refuses_and_no_attempt
     other.reject_credential();
     let put = async |endpoints: [&String; 2]| {
         let config =
-            StoreConfig { endpoints: endpoints.map(Clone::clone).into(), ..Default::default() };
+            ClientConfig { endpoints: endpoints.map(Clone::clone).into(), ..Default::default() };
         let client = StoreClient::with_config(config).unwrap();
         within(client.write_with("r", guard.token(), 1, vec![Mutation::put("k", "a")])).await
     };

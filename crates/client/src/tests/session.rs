@@ -109,7 +109,7 @@ async fn release_sets_work_stopped_only_for_a_valid_or_unused_lease() {
                 _ => {
                     let lease = one().await;
                     let (token, id) = (lease.token(), lease.request_id());
-                    lease.leave();
+                    lease.detach();
                     match way {
                         "by token" => _ = client.release(&name, token).await.unwrap(),
                         "by token with" => {
@@ -680,7 +680,8 @@ async fn the_release_of_a_set_abandons_all_leases_if_one_has_a_stop_notice_or_is
         let view = &set[1].lease().view;
         match is_lost {
             true => _ = view.mark_lost(LostReason::BelowFloor { token: 1, floor: 2 }),
-            false => view.hold_until(crate::Moment::new(clock.read(), ms(0)), LostReason::MaxHold),
+            false => view
+                .hold_until(crate::internal::Moment::new(clock.read(), ms(0)), LostReason::MaxHold),
         }
         assert_eq!(within(set.release()).await.is_err(), is_lost);
         let ends = cluster.ends();

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use crate::internal::Moment;
 use crate::internal::{Validity, valid_until_from_response};
-use crate::{LeaseState, LostReason, Moment};
+use crate::{LeaseState, LostReason};
 use leasehold_clock::Reading;
 use leasehold_types::GrantProof;
 use proptest::prelude::*;

@@ -20,7 +20,8 @@ use tokio_rustls::rustls::{ClientConfig, Error, RootCertStore};
 use crate::reload::{LoadError, Reloadable, redact_if_secret};
 use crate::tls::dates::{check_ca_replacement, check_chain_replacement};
 
-/// The files for one side of a TLS connection, all in PEM format.
+/// The files for one side of a TLS connection, all in PEM format. End with
+/// `..TlsFiles::default()`, because later versions can add fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsFiles {
     /// The certificate that this side presents, followed by any intermediate certificates. A server

@@ -9,7 +9,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use leasehold_admin::Admin;
 use leasehold_client::internal::Random;
-use leasehold_client::{Client, ClientConfig, Connector, LeaseGuard, StoreClient, StoreConfig};
+use leasehold_client::{Client, ClientConfig, Connector, LeaseGuard, StoreClient};
 use leasehold_raft::AsyncRuntime;
 use parking_lot::Mutex;
 use tonic::transport::Endpoint;
@@ -230,13 +230,13 @@ fn lease_config(
 
 /// A client of the simulated store.
 pub(crate) fn store_client(connector: &SimConnector, ids: &Arc<dyn Random>) -> StoreClient {
-    let config = StoreConfig {
+    let config = ClientConfig {
         endpoints: vec!["store:1".to_owned()],
         request_timeout: Duration::from_secs(4),
         random: ids.clone(),
         connector: Arc::new(connector.clone()),
         runtime: Arc::new(ProcessRuntime),
-        ..StoreConfig::default()
+        ..ClientConfig::default()
     };
     StoreClient::with_config(config).expect("a valid config")
 }

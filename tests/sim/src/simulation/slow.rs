@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_client::internal::Random;
-use leasehold_client::{Client, ClientConfig, LeaseGuard, StoreClient, StoreConfig};
+use leasehold_client::{Client, ClientConfig, LeaseGuard, StoreClient};
 use leasehold_raft::Timing;
 
 use super::calls::SimConnector;
@@ -166,12 +166,12 @@ impl World {
             runtime: Arc::new(ProcessRuntime),
             ..ClientConfig::default()
         });
-        let store = StoreClient::with_config(StoreConfig {
+        let store = StoreClient::with_config(ClientConfig {
             endpoints: vec!["store:1".to_owned()],
             random,
             connector,
             runtime: Arc::new(ProcessRuntime),
-            ..StoreConfig::default()
+            ..ClientConfig::default()
         });
         (leases.expect("a valid config"), store.expect("a valid config"))
     }

@@ -79,8 +79,8 @@ pub fn kind_and_token(kind: &WatchEventKind) -> (EventKind, Option<FencingToken>
         WatchEventKind::Reconnected => (EventKind::Reconnected, None),
         WatchEventKind::NoteSet { .. } => (EventKind::NoteSet, None),
         WatchEventKind::Revoked { .. } => (EventKind::Revoked, None),
-        WatchEventKind::Released { token } => (EventKind::Released, *token),
-        WatchEventKind::Expired { token } => (EventKind::Expired, *token),
+        WatchEventKind::Released { token, .. } => (EventKind::Released, *token),
+        WatchEventKind::Expired { token, .. } => (EventKind::Expired, *token),
         _ => panic!("histories cannot record {kind:?}"),
     }
 }

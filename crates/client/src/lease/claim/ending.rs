@@ -42,7 +42,7 @@ impl Claim {
     }
 
     /// Forgets the claim without ending it, because another process takes over the lease.
-    pub(crate) fn leave(&mut self, step: &mut Step<'_>) {
+    pub(crate) fn detach(&mut self, step: &mut Step<'_>) {
         self.has_reported = true;
         self.terminate(Ok(false), step);
     }

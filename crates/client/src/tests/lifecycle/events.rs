@@ -70,7 +70,7 @@ pub enum End {
     Abandon,
     Discard,
     Drop,
-    Leave,
+    Detach,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -203,7 +203,7 @@ impl Dice {
     fn end(&mut self) -> Step {
         use End::*;
         let target = self.pick(&[Target::Holder, Target::Holder, Target::Newest]);
-        let end = self.pick(&[Release, Release, Release, Abandon, Discard, Drop, Leave]);
+        let end = self.pick(&[Release, Release, Release, Abandon, Discard, Drop, Detach]);
         self.step(Event::End(target, end))
     }
 

@@ -312,11 +312,11 @@ impl Job {
             facts.states.reach("flush times out");
             return assert!(!facts.is_calm_for(3 * REQUEST_TIMEOUT), "{result:?} without a fault");
         }
-        let is_left = matches!(self.lease, Some(Lease { end: Some((End::Leave, _)), .. }));
-        facts.states.reach_if(is_left, "leave");
+        let is_detached = matches!(self.lease, Some(Lease { end: Some((End::Detach, _)), .. }));
+        facts.states.reach_if(is_detached, "leave");
         let has_given_up = facts.now >= self.over_at.unwrap() + self.options.ttl + REQUEST_TIMEOUT;
         assert!(
-            is_left
+            is_detached
                 || has_given_up
                 || self.is_denied
                 || self.options.habit == Habit::NeverAwaits && !facts.unauthenticated.is_empty()

@@ -12,9 +12,10 @@ use tokio::sync::watch;
 use super::events::{End, Habit, Options};
 use super::network::lease_time;
 use super::{Facts, REQUEST_TIMEOUT};
+use crate::internal::Moment;
 use crate::lease::claim::WorkReport;
 use crate::tests::support::{log, lost_reason, ms};
-use crate::{Error, LeaseGuard, LeaseState, Loss, LostReason, Moment};
+use crate::{Error, LeaseGuard, LeaseState, Loss, LostReason};
 
 const REFUSED: LostReason = LostReason::BelowFloor { token: 1, floor: 9 };
 
@@ -150,11 +151,11 @@ impl Lease {
             End::Release => guard.end(true).boxed(),
             End::Abandon => guard.end(false).boxed(),
             End::Discard => crate::internal::discard(&guard).boxed(),
-            End::Drop | End::Leave => {
+            End::Drop | End::Detach => {
                 (self.notice_call, self.lost_call) = (None, None);
                 let guard = Arc::into_inner(guard).expect("no call uses the guard");
                 match end {
-                    End::Leave => assert_eq!(guard.bound(), guard.leave()),
+                    End::Detach => guard.detach(),
                     _ => drop(guard),
                 }
                 return self.check_state(self.published());
@@ -245,7 +246,7 @@ impl Lease {
         }
         let frees_the_resource = match self.end {
             None if self.lost == Some(REFUSED) => panic!("a refused lease is freed early"),
-            Some((End::Leave, _)) => panic!("a lease is released after `leave`"),
+            Some((End::Detach, _)) => panic!("a lease is released after `detach`"),
             Some((End::Discard, _)) => true,
             Some((End::Release, _)) => {
                 facts.states.reach_if(self.options.hold_at_least > 0, "release with hold_at_least");
