@@ -19,7 +19,7 @@ from ._arguments import Options
 from ._asyncio import Acquisition, AsyncClient, AsyncFencedStore, AsyncLease, AsyncLeaseSet, AsyncShard, AsyncStore
 from ._blocking import Client, FencedStore, Lease, LeaseSet, Shard, Store
 from ._errors import Error, Held, LeaseLost, Refused, StaleToken, Unavailable, VersionMismatch
-from ._values import Entry, Grant, Holder, Mutation, ResourceStatus, Stats, grant_from_environment
+from ._values import Entry, Grant, Holder, Mutation, ResourceStatus, Stats, grant_from_env
 
 __all__ = [
     "Acquisition",
@@ -49,7 +49,7 @@ __all__ = [
     "Store",
     "Unavailable",
     "VersionMismatch",
-    "grant_from_environment",
+    "grant_from_env",
 ]
 
 # Tracebacks and `help` then show the public names.

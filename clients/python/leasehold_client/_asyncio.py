@@ -13,7 +13,7 @@ from ._block import AsyncBlock
 from ._cancel import CancelScope
 from ._native import Call
 from ._shared import BaseClient, BaseFencedStore, BaseLease, BaseLeaseSet, BaseStore, LeaseHandle, logging_failure, statuses
-from ._values import Entry, Grant, Holder, Mutation, ResourceStatus
+from ._values import Entry, Grant, Holder, Mutation, ResourceStatus, from_row
 from ._waiting import complete
 
 if TYPE_CHECKING:
@@ -124,7 +124,7 @@ class AsyncClient(BaseClient):
 
     async def get(self, resource: str) -> list[Holder]:
         """Returns the holders of a resource. See `Client.get`."""
-        return [Holder(*holder) for holder in await complete(self._native.get(text("resource", resource)))]
+        return [from_row(Holder, holder) for holder in await complete(self._native.get(text("resource", resource)))]
 
     async def list(self, prefix: str = "") -> list[ResourceStatus]:
         """Returns all resources in use whose names start with `prefix`. See `Client.list`."""
@@ -168,7 +168,7 @@ class _Observer(AsyncIterator[Holder | None]):
 
     async def __anext__(self) -> Holder | None:
         holder = await complete(self._native.next())
-        return None if holder is None else Holder(*holder)
+        return None if holder is None else from_row(Holder, holder)
 
 
 class _AsyncLeaseHandle(LeaseHandle, AsyncBlock):
@@ -261,12 +261,12 @@ class AsyncStore(BaseStore):
     async def entry(self, resource: str, key: str) -> Entry | None:
         """Like `get`, but with the version."""
         row = await complete(self._native.get(text("resource", resource), text("key", key)))
-        return row and Entry(*row)
+        return row and from_row(Entry, row)
 
     async def list(self, resource: str, prefix: str = "") -> list[Entry]:
         """Reads all keys that start with `prefix`, without a lease."""
         rows = await complete(self._native.list(text("resource", resource), text("prefix", prefix)))
-        return [Entry(*row) for row in rows]
+        return [from_row(Entry, row) for row in rows]
 
 
 class AsyncFencedStore(BaseFencedStore):
@@ -280,11 +280,11 @@ class AsyncFencedStore(BaseFencedStore):
     async def entry(self, key: str) -> Entry | None:
         """Like `get`, but with the version."""
         row = await complete(self._native.get(text("key", key)))
-        return row and Entry(*row)
+        return row and from_row(Entry, row)
 
     async def list(self, prefix: str = "") -> list[Entry]:
         """Like `entry`, for all keys that start with `prefix`."""
-        return [Entry(*row) for row in await complete(self._native.list(text("prefix", prefix)))]
+        return [from_row(Entry, row) for row in await complete(self._native.list(text("prefix", prefix)))]
 
     async def put(self, key: str, value: bytes | str, *, expected_version: int | None = None) -> int:
         """Sets a value, and returns its version. `Mutation` describes the arguments."""

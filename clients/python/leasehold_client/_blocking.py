@@ -13,7 +13,7 @@ from ._arguments import Duration, Options, Request, ShardsRequest, text, time_li
 from ._block import Block
 from ._native import Call
 from ._shared import BaseClient, BaseFencedStore, BaseLease, BaseLeaseSet, BaseStore, LeaseHandle, logging_failure, statuses
-from ._values import Entry, Grant, Holder, Mutation, ResourceStatus
+from ._values import Entry, Grant, Holder, Mutation, ResourceStatus, from_row
 from ._waiting import block_on
 
 if TYPE_CHECKING:
@@ -175,7 +175,7 @@ class Client(BaseClient):
             Refused: This client may not inspect the resource.
             Unavailable: The cluster gave no response in time.
         """
-        return [Holder(*holder) for holder in block_on(self._native.get(text("resource", resource)))]
+        return [from_row(Holder, holder) for holder in block_on(self._native.get(text("resource", resource)))]
 
     def list(self, prefix: str = "") -> list[ResourceStatus]:
         """Returns all resources in use whose names start with `prefix`, in byte order. Raises the errors of `get`."""
@@ -228,7 +228,7 @@ class _Observer(Iterator[Holder | None]):
 
     def __next__(self) -> Holder | None:
         holder = block_on(self._native.next())
-        return None if holder is None else Holder(*holder)
+        return None if holder is None else from_row(Holder, holder)
 
 
 class _BlockingLeaseHandle(LeaseHandle, Block):
@@ -328,12 +328,12 @@ class Store(BaseStore):
     def entry(self, resource: str, key: str) -> Entry | None:
         """Like `get`, but with the version."""
         row = block_on(self._native.get(text("resource", resource), text("key", key)))
-        return row and Entry(*row)
+        return row and from_row(Entry, row)
 
     def list(self, resource: str, prefix: str = "") -> list[Entry]:
         """Reads all keys that start with `prefix`, without a lease."""
         rows = block_on(self._native.list(text("resource", resource), text("prefix", prefix)))
-        return [Entry(*row) for row in rows]
+        return [from_row(Entry, row) for row in rows]
 
 
 class FencedStore(BaseFencedStore):
@@ -357,11 +357,11 @@ class FencedStore(BaseFencedStore):
     def entry(self, key: str) -> Entry | None:
         """Like `get`, but with the version."""
         row = block_on(self._native.get(text("key", key)))
-        return row and Entry(*row)
+        return row and from_row(Entry, row)
 
     def list(self, prefix: str = "") -> list[Entry]:
         """Like `entry`, for all keys that start with `prefix`."""
-        return [Entry(*row) for row in block_on(self._native.list(text("prefix", prefix)))]
+        return [from_row(Entry, row) for row in block_on(self._native.list(text("prefix", prefix)))]
 
     def put(self, key: str, value: bytes | str, *, expected_version: int | None = None) -> int:
         """Sets a value, and returns its version. `Mutation` describes the arguments."""

@@ -15,7 +15,7 @@ from ._connection import Connection
 from ._errors import Error, LeaseLost, warn
 from ._native import Call
 from ._native import Lease as NativeLease
-from ._values import Grant, Holder, Mutation, ResourceStatus, Stats, checked_grant
+from ._values import Grant, Holder, Mutation, ResourceStatus, Stats, checked_grant, from_row
 
 
 @contextmanager
@@ -31,7 +31,7 @@ def logging_failure(ended: str, passing: type[BaseException] | None) -> Iterator
 
 
 def statuses(rows: list[_native._Status]) -> list[ResourceStatus]:
-    return [ResourceStatus(name, oldest and Holder(*oldest), holders, queue) for name, oldest, holders, queue in rows]
+    return [ResourceStatus(resource=name, holder=oldest and from_row(Holder, oldest), holder_count=holders, queue_length=queue) for name, oldest, holders, queue in rows]
 
 
 def _create_client(holder: str | None, settings: Settings) -> _native.Client:
@@ -91,7 +91,7 @@ class BaseClient:
         This call sends nothing and does not wait, so an `AsyncClient` needs no `await`. It also works after `close`.
         In a forked child, all counts start at 0.
         """
-        return Stats(*self._connection.get().stats())
+        return from_row(Stats, self._connection.get().stats())
 
     def _acquire(self, resource: str, options: Options) -> Call[list[NativeLease]]:
         return self._native.acquire(text("resource", resource), Request(options))

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TypedDict
+from typing import Any, TypedDict, TypeVar
 
 from . import _native
 from ._arguments import flag, integer, known_keys, text, wrong_type
 
+_Value = TypeVar("_Value", "Holder", "Stats", "Entry")
 
-@dataclass(frozen=True)
+
+@dataclass(frozen=True, kw_only=True)
 class Holder:
     """A snapshot of a resource's holder. The holder may have lost its lease since.
 
@@ -28,7 +30,7 @@ class Holder:
     revoked: bool = False
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, kw_only=True)
 class ResourceStatus:
     """An item of `Client.list`.
 
@@ -45,7 +47,7 @@ class ResourceStatus:
     queue_length: int
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, kw_only=True)
 class Stats:
     """A snapshot of one client's statistics in this process, from `Client.stats`.
 
@@ -79,7 +81,7 @@ class Stats:
     ready_workers: int = 0
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, kw_only=True)
 class Entry:
     """A key of the store with its value.
 
@@ -94,7 +96,7 @@ class Entry:
     token: int
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, kw_only=True)
 class Mutation:
     """A change of one key, for `FencedStore.write`. Create it with `put`, `append` or `delete`.
 
@@ -102,30 +104,35 @@ class Mutation:
     exist. A str is stored as UTF-8.
     """
 
-    key: str
-    value: bytes | None
-    appends: bool
-    expected_version: int | None
+    _key: str
+    _value: bytes | None
+    _appends: bool
+    _expected_version: int | None
 
     def __post_init__(self) -> None:
-        text("key", self.key)
-        if self.expected_version is not None:
-            integer("expected_version", self.expected_version, 0)
+        text("key", self._key)
+        if self._expected_version is not None:
+            integer("expected_version", self._expected_version, 0)
 
     @classmethod
     def put(cls, key: str, value: bytes | str, *, expected_version: int | None = None) -> Mutation:
         """Sets a value."""
-        return cls(key, _encode(value), appends=False, expected_version=expected_version)
+        return cls(_key=key, _value=_encode(value), _appends=False, _expected_version=expected_version)
 
     @classmethod
     def append(cls, key: str, value: bytes | str, *, expected_version: int | None = None) -> Mutation:
         """Adds bytes to the end of a value."""
-        return cls(key, _encode(value), appends=True, expected_version=expected_version)
+        return cls(_key=key, _value=_encode(value), _appends=True, _expected_version=expected_version)
 
     @classmethod
     def delete(cls, key: str, *, expected_version: int | None = None) -> Mutation:
         """Removes a key, if it exists."""
-        return cls(key, None, appends=False, expected_version=expected_version)
+        return cls(_key=key, _value=None, _appends=False, _expected_version=expected_version)
+
+
+def from_row(cls: type[_Value], row: tuple[Any, ...]) -> _Value:
+    """Converts a tuple of the native module, which has the order of the fields."""
+    return cls(**dict(zip(cls.__dataclass_fields__, row, strict=True)))
 
 
 def _encode(value: object) -> bytes:
@@ -142,7 +149,7 @@ class _RequiredOfGrant(TypedDict):
 class Grant(_RequiredOfGrant, total=False):
     """A token from another process, for `Store.fenced`. It is a plain dict, so it can be sent as JSON.
 
-    It comes from `Lease.grant`, from `grant_from_environment`, or by hand: `Grant(fenced_as="jobs/a", token=7)`.
+    It comes from `Lease.grant`, from `grant_from_env`, or by hand: `Grant(fenced_as="jobs/a", token=7)`.
     `proof` is in hex. A grant does not renew its lease, and does not know whether the lease has ended.
     """
 
@@ -151,7 +158,7 @@ class Grant(_RequiredOfGrant, total=False):
     shared: bool
 
 
-def grant_from_environment() -> Grant:
+def grant_from_env() -> Grant:
     """Returns the grant of the `leasehold lock` that runs this program.
 
     Raises:

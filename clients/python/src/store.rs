@@ -24,9 +24,13 @@ fn entry(entry: library::Entry) -> (String, Vec<u8>, u64, u64) {
 /// The attributes of `Mutation` in Python.
 #[derive(FromPyObject)]
 pub(crate) struct Mutation {
+    #[pyo3(attribute("_key"))]
     key: String,
+    #[pyo3(attribute("_value"))]
     value: Option<Vec<u8>>,
+    #[pyo3(attribute("_appends"))]
     appends: bool,
+    #[pyo3(attribute("_expected_version"))]
     expected_version: Option<u64>,
 }
 

@@ -19,7 +19,7 @@ def test_one_client_serves_several_event_loops(client, resource):
             await store.fenced(lease).put("count", str(count + 1))
             await store.fenced(lease).delete("other")
             await lease.set_note("working")
-            assert await shared.get(resource) == [Holder("service", lease.token, "working", None)]
+            assert await shared.get(resource) == [Holder(name="service", token=lease.token, note="working", slot=None)]
             return count
 
     async def main():

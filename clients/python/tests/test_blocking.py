@@ -21,7 +21,7 @@ def test_a_lease_is_exclusive_until_its_with_block_exits(client, resource):
     with client.acquire(resource, ttl=timedelta(minutes=1), lock_delay=600, note="here") as lease:
         assert (lease.resource, lease.fenced_as, lease.slot) == (resource, resource, None)
         assert lease.check() == lease.token and lease.state != "lost" and 0 < lease.remaining < 60
-        assert client.get(resource) == [Holder("test", lease.token, "here", None)]
+        assert client.get(resource) == [Holder(name="test", token=lease.token, note="here", slot=None)]
         with pytest.raises(Held, match='is held by "test"') as refusal:
             Client(cluster_id=lease.cluster_id).acquire(resource)
         assert (refusal.value.reason, refusal.value.metadata["resource"]) == ("HELD", resource)

@@ -124,7 +124,7 @@ def test_a_fork_is_safe_while_other_threads_are_in_calls(start):
         ("client = Client()", "raises(ValueError, lambda: client.acquire(''))"),
         ("client = Client()", "raises(ValueError, lambda: client.run_shards('', 1, print, worker='a'))"),
         ("client = Client()", "raises(UnicodeError, lambda: client.get(chr(0xD800)))"),
-        ("", "grant_from_environment()"),
+        ("", "grant_from_env()"),
         ("fenced = Store().fenced(Client().acquire('fork/get').grant())", "fenced.get('key')"),
         ("fenced = Store().fenced(Client().acquire('fork/put').grant()); fenced.get('key')", "fenced.put('key', '')"),
         ("lease = Client().acquire('fork/check'); lease.release()", "raises(LeaseLost, lease.check)"),

@@ -179,7 +179,10 @@ def test_stats_are_a_frozen_snapshot_and_outlive_close(cluster, resource):
         threads.submit(client.acquire, resource, wait=math.inf)
         cluster.wait_for_queue(resource, 1)
         stats = client.stats()
-    assert stats == Stats(1, 1, 1, 0, 0, stats.wait_time, stats.min_remaining) and 0 < stats.min_remaining < 300
+    assert (
+        stats == dataclasses.replace(UNUSED, held=1, waiting=1, grants=1, wait_time=stats.wait_time, min_remaining=stats.min_remaining)
+        and 0 < stats.min_remaining < 300
+    )
     assert client.stats() == dataclasses.replace(UNUSED, grants=1, wait_time=client.stats().wait_time)
     assert client.stats().wait_time > stats.wait_time > 0
     with pytest.raises(dataclasses.FrozenInstanceError):

@@ -102,7 +102,9 @@ def test_a_lease_set_reports_one_lost_lease_and_releases_the_others(cluster, cli
     a, b = f"{resource}/a", f"{resource}/b"
     with pytest.raises(LeaseLost, match=b), client.acquire_all([b, a, b], ttl=3, lock_delay=600) as leases:
         assert list(leases) == [a, b] and not leases.should_stop()
-        assert client.list(a) == [ResourceStatus(a, Holder("test", leases[a].token, "", None), 1, 0)]
+        assert client.list(a) == [
+            ResourceStatus(resource=a, holder=Holder(name="test", token=leases[a].token, note="", slot=None), holder_count=1, queue_length=0)
+        ]
         cluster.force_release(leases[b])
         assert leases.wait_notice() and leases.wait_lost() and leases.should_stop() and not leases[a].should_stop()
         pytest.raises(LeaseLost, leases.check)

@@ -129,6 +129,12 @@ def test_an_unknown_reason_is_kept_and_is_a_refusal_only_if_nothing_was_applied(
     assert (type(raised.value), raised.value.reason, raised.value.metadata["resource"]) == (kind, "NOVA", "a")
 
 
+def test_a_wrong_cluster_id_is_not_an_outage_that_a_retry_could_end(cluster, resource):
+    with Client(cluster.endpoints, cluster_id="test-0123456789abcdef", timeout=2) as client, pytest.raises(Error) as raised:
+        client.acquire(resource)
+    assert (type(raised.value), raised.value.reason) == (Error, "OTHER_CLUSTER")
+
+
 def test_a_connection_error_lists_each_failed_address_with_its_cause(cluster, client, resource, directory):
     dead, node, empty = f"127.0.0.1:{free_port()}", cluster.endpoints[0], new_node(directory).address
     causes = [f"connection refused ({dead})", f"not a lease node ({cluster.store})", "do not belong to a cluster"]

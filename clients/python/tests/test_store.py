@@ -5,7 +5,7 @@ import json
 import sys
 
 import pytest
-from leasehold_client import AsyncStore, Entry, Grant, Mutation, StaleToken, Store, VersionMismatch, grant_from_environment
+from leasehold_client import AsyncStore, Entry, Grant, Mutation, StaleToken, Store, VersionMismatch, grant_from_env
 
 
 @pytest.fixture(params=["blocking", "asyncio"])
@@ -19,7 +19,7 @@ def test_a_write_with_a_wrong_version_changes_nothing(api, client, resource):
     with client.acquire(resource) as lease:
         fenced = store.fenced(lease)
         first = run(fenced.put("a", "1", expected_version=0))
-        entry = Entry("a", b"12", run(fenced.append("a", "2", expected_version=first)), lease.token)
+        entry = Entry(key="a", value=b"12", version=run(fenced.append("a", "2", expected_version=first)), token=lease.token)
         with pytest.raises(VersionMismatch):
             run(fenced.write(Mutation.put("b", ""), Mutation.delete("a", expected_version=first)))
         assert (run(fenced.list()), run(fenced.entry("a")), run(fenced.list("b"))) == ([entry], entry, [])
@@ -58,8 +58,8 @@ def test_concurrent_writes_keep_their_order(client, resource):
 
 
 def test_a_child_of_the_lock_command_writes_with_the_grant_from_its_environment(cluster, resource):
-    source = "from leasehold_client import *; Store().fenced(grant_from_environment()).put('key', 'value')"
+    source = "from leasehold_client import *; Store().fenced(grant_from_env()).put('key', 'value')"
     cluster.run("lock", resource, "--slots", 2, "--", sys.executable, "-c", source)
     assert Store().get(f"{resource}#0", "key") == b"value"
     with pytest.raises(ValueError, match="LEASEHOLD_"):
-        grant_from_environment()
+        grant_from_env()

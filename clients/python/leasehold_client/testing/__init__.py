@@ -36,11 +36,11 @@ class Cluster:
 
     Attributes:
         endpoints: The address of the node for the application, as in LEASEHOLD_ENDPOINTS.
-        store: The address of the store, as in LEASEHOLD_STORE.
+        store_address: The address of the store, as in LEASEHOLD_STORE.
     """
 
     endpoints: str
-    store: str
+    store_address: str
 
     def __enter__(self) -> Cluster:
         self._binary = _find_binary()
@@ -53,12 +53,12 @@ class Cluster:
                 command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, start_new_session=True
             )
             cleanup.callback(self._relay.communicate, "stop\n")
-            self.endpoints, self._node, self.store = self._read_answer().split()
+            self.endpoints, self._node, self.store_address = self._read_answer().split()
             os.environ.update(
-                LEASEHOLD_ENDPOINTS=self.endpoints, LEASEHOLD_STORE=self.store, LEASEHOLD_BINARY=self._binary
+                LEASEHOLD_ENDPOINTS=self.endpoints, LEASEHOLD_STORE=self.store_address, LEASEHOLD_BINARY=self._binary
             )
             for connection in list(Connection.instances):
-                connection.redirect(self.endpoints if connection.server == "node" else self.store)
+                connection.redirect(self.endpoints if connection.server == "node" else self.store_address)
             self._cleanup = cleanup.pop_all()
         return self
 
@@ -114,7 +114,7 @@ class Cluster:
             while (lease := acquire()).slot != slot and slot is not None:
                 others.callback(lease.release)
         self._rivals.append((rival, lease))
-        Store(self.store, timeout=_TIMEOUT).fenced(lease).write()
+        Store(self.store_address, timeout=_TIMEOUT).fenced(lease).write()
         return lease
 
     def revoke(self, resource: str) -> None:
