@@ -166,6 +166,12 @@ def test_promtool_accepts_the_metrics_of_each_server(cluster, prometheus):
         run("promtool", "check", "metrics", input=metrics)
 
 
+def test_the_name_of_each_histogram_ends_in_duration_seconds(cluster, prometheus):
+    histograms = re.findall(r"# TYPE (\w+) histogram", "".join(get_from_each_server(cluster, "/metrics")))
+    assert histograms
+    assert [name for name in histograms if not name.endswith("_duration_seconds")] == []
+
+
 def metric_rows(scrapes):
     text = "".join(scrapes)
     for name, meaning, kind in re.findall(r"^# HELP (\w+) (.*)\n# TYPE \w+ (\w+)", text, re.MULTILINE):

@@ -35,6 +35,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// trips. An acquire-release pair takes two commits.
 ///
 /// Exits with 69 if the cluster does not respond, or if all operations of a workload fail.
+///
+/// Unstable: any version can change the options and the output.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:

@@ -19,7 +19,8 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// precisely. Changes nothing, and any permission is sufficient.
 ///
 /// Text: the measurements, then each finding with its remedy. JSON: one object with verdict, and
-/// the lists servers and findings.
+/// the lists servers and findings. Only the verdict and the exit code are stable: any version can
+/// change the rest.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:

@@ -19,7 +19,8 @@ use crate::output::{Format, align_columns, print_line};
 /// serve, or a safety guarantee is at risk. Follow the remedy on stderr, and run the command again.
 ///
 /// JSON: one line for each node (kind "node") and store (kind "store"), and a final line with kind
-/// "cluster": verdict, cluster_id, leader_id, spare_voters, findings.
+/// "cluster": verdict, cluster_id, leader_id, spare_voters, findings. Any version can change the
+/// findings and the measurements.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
