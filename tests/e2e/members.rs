@@ -428,8 +428,8 @@ async fn an_operator_changes_the_settings_of_a_running_cluster() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_logs_the_commands_needed_to_apply_changed_cluster_settings() {
     let mut cluster = Cluster::start(1).await;
-    // `claims_max` has its default value, and `request_id_retention` cannot be lowered. `ttl_min` must
-    // change before `ttl_max`.
+    // `claims_max` has its default value, and `request_id_retention` cannot be lowered. `ttl_min`
+    // must change before `ttl_max`.
     let section = "\n[cluster]\nclaims_max = 2000000\nrequest_id_retention = '9s'\n\
                    lock_delay_max = '90min'\nttl_max = '500ms'\nttl_min = '400ms'\n";
     cluster.configure(0, |config| config + section);

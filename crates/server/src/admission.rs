@@ -2,10 +2,10 @@
 //!
 //! [`Admission::admit`] refuses a request for four reasons, in this order: the client expects
 //! another cluster, it lacks the permission, the node is stopping, or the caller is above
-//! `requests_per_second_per_client_max`. Renewals, releases and cancels need no permission and are not
-//! rate-limited, so that a holder can always keep or end its lease. Each session, watch and waiting
-//! call needs a *permit*. At the limit, a new session evicts another one, but a new watch or
-//! waiting call is refused. Expensive work waits in a fair queue for its *turn*.
+//! `requests_per_second_per_client_max`. Renewals, releases and cancels need no permission and are
+//! not rate-limited, so that a holder can always keep or end its lease. Each session, watch and
+//! waiting call needs a *permit*. At the limit, a new session evicts another one, but a new watch
+//! or waiting call is refused. Expensive work waits in a fair queue for its *turn*.
 //!
 //! An admitted request can still fail validation, or find a full queue in its session, in the
 //! proposer, or while waiting for a turn. Connections, memory and message size are limited earlier,

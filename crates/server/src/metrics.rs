@@ -18,8 +18,8 @@ use tokio::time::Instant;
 use crate::history::{History, end_of_lease};
 use crate::shard_groups::ShardGroups;
 
-/// The reason labels of `claims_ended_total`. The last one is for a claim that left the queue without a
-/// lease.
+/// The reason labels of `claims_ended_total`. The last one is for a claim that left the queue
+/// without a lease.
 const ENDS: [&str; 6] = ["released", "expired", "forced", "abandoned", "revoked", "gave_up"];
 
 /// The metrics of one resource group.

@@ -221,8 +221,8 @@ table! {
         /// The events after this revision have been compacted.
         ///
         /// List the resources, and then watch from the list's revision.
-        #[error("events after revision {asked} are no longer kept (oldest: {oldest_revision}); list the \
-                 resources, then watch from the list's revision")]
+        #[error("events after revision {asked} are no longer kept (oldest: {oldest_revision}); \
+                 list the resources, then watch from the list's revision")]
         NotRetained {
             /// The requested revision.
             asked: u64,
@@ -232,8 +232,8 @@ table! {
         /// The cluster has not reached this revision, which is probably from another cluster.
         ///
         /// List the resources, and then watch from the list's revision.
-        #[error("revision {asked} is in the future: the cluster is at revision {current_revision}; list the \
-                 resources, then watch from the list's revision")]
+        #[error("revision {asked} is in the future: the cluster is at revision \
+                 {current_revision}; list the resources, then watch from the list's revision")]
         InFuture {
             /// The requested revision.
             asked: u64,
@@ -263,7 +263,8 @@ table! {
             => "HAS_VOTED", FailedPrecondition, OTHER, NOT_APPLIED, NEVER;
         /// A node is unreachable at its peer address, or refuses to join.
         ///
-        /// Check that the node runs, and check its `advertise_peer_address`, `[peer_tls]` and firewall.
+        /// Check that the node runs, and check its `advertise_peer_address`, `[peer_tls]` and
+        /// firewall.
         #[error("{name} cannot join: at {address}, {why}")]
         CannotJoin {
             /// The name of the node.

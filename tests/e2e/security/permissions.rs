@@ -280,7 +280,8 @@ async fn a_bearer_token_authenticates_its_owner_and_an_allowlist_limits_connecti
         ),
     );
     let mut options = files.options();
-    let keys = "require_client_certificate = false\nallowed_principals = [\"cn:ann\", \"anonymous\"]\n[peer_tls]";
+    let keys = "require_client_certificate = false\n\
+                allowed_principals = [\"cn:ann\", \"anonymous\"]\n[peer_tls]";
     options.node_config = options.node_config.replacen("[peer_tls]", keys, 1);
     options.store_config += "require_client_certificate = false\n";
     let cluster = stable_cluster_with(1, options).await;
@@ -383,7 +384,8 @@ async fn limits_apply_per_client() {
     let everything = format!("[[rule]]\nprincipals = [\"*\", \"anonymous\"]\n{ALL_PERMISSIONS}");
     files.write("access.toml", &everything);
     let mut options = files.options();
-    options.node_config += "[limits]\nstreams_per_client_max = 1\nrequests_per_second_per_client_max = 20\n\
+    options.node_config += "[limits]\nstreams_per_client_max = 1\n\
+                            requests_per_second_per_client_max = 20\n\
                             [cluster]\nclaims_per_client_max = 2\nwaiters_per_client_max = 1\n";
     options.store_config = format!("bytes_per_client_max = 10\n{}", options.store_config);
     let cluster = stable_cluster_with(1, options).await;

@@ -1845,6 +1845,8 @@ pub mod diagnostics_service_client {
     use tonic::codegen::http::Uri;
     /// Reports a server's health and history. `leasehold status`, `leasehold doctor`, `leasehold history` and `leasehold ui` use
     /// these calls.
+    ///
+    /// Unstable: any version can change this service and its messages.
     #[derive(Debug, Clone)]
     pub struct DiagnosticsServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -2053,6 +2055,8 @@ pub mod diagnostics_service_server {
     }
     /// Reports a server's health and history. `leasehold status`, `leasehold doctor`, `leasehold history` and `leasehold ui` use
     /// these calls.
+    ///
+    /// Unstable: any version can change this service and its messages.
     #[derive(Debug)]
     pub struct DiagnosticsServiceServer<T> {
         inner: Arc<T>,

@@ -879,8 +879,8 @@ pub struct WatchRequest {
     #[prost(string, tag = "1")]
     pub prefix: ::prost::alloc::string::String,
     /// Sends the events after this revision. Absent: sends events from now on. If the node no longer keeps the events, it refuses
-    /// with REVISION_NOT_RETAINED (metadata: `oldest_revision`, the smallest one allowed). The same applies to a revision from before
-    /// a restore. Then call List, and watch from the revision that it returns.
+    /// with REVISION_NOT_RETAINED (metadata: `oldest_revision`, the smallest one allowed). The same applies to a revision from
+    /// before a restore. Then call List, and watch from the revision that it returns.
     #[prost(uint64, optional, tag = "2")]
     pub after_revision: ::core::option::Option<u64>,
     /// Watches only the resource or slot whose name is `prefix`. The `inspect` permission on this resource alone is then

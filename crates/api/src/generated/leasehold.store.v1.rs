@@ -586,12 +586,13 @@ pub mod store_service_client {
         /// A refused write does not end the stream, and the store may accept later writes. To retry a refused write, send it with the
         /// next sequence.
         ///
-        /// After DATABASE_UNAVAILABLE or OUTCOME_UNKNOWN, all later writes of the stream fail, too. Open a new stream, and retry them in order, with
-        /// the same sequences.
+        /// After DATABASE_UNAVAILABLE or OUTCOME_UNKNOWN, all later writes of the stream fail, too. Open a new stream, and retry them in
+        /// order, with the same sequences.
         ///
         /// A full queue causes backpressure instead of QUEUE_FULL, because later writes would make the refused write's sequence stale.
         /// Unread responses cause backpressure too, so read them while you send. A write can fail with QUEUE_FULL only if 128 MiB of
-        /// writes are queued. Then all later writes fail, as after DATABASE_UNAVAILABLE. The stream ends with SHUTTING_DOWN when the store stops.
+        /// writes are queued. Then all later writes fail, as after DATABASE_UNAVAILABLE. The stream ends with SHUTTING_DOWN when the
+        /// store stops.
         ///
         /// A client without any permission cannot open a stream, and its open streams end with NOT_ALLOWED.
         pub async fn write_stream(
@@ -728,12 +729,13 @@ pub mod store_service_server {
         /// A refused write does not end the stream, and the store may accept later writes. To retry a refused write, send it with the
         /// next sequence.
         ///
-        /// After DATABASE_UNAVAILABLE or OUTCOME_UNKNOWN, all later writes of the stream fail, too. Open a new stream, and retry them in order, with
-        /// the same sequences.
+        /// After DATABASE_UNAVAILABLE or OUTCOME_UNKNOWN, all later writes of the stream fail, too. Open a new stream, and retry them in
+        /// order, with the same sequences.
         ///
         /// A full queue causes backpressure instead of QUEUE_FULL, because later writes would make the refused write's sequence stale.
         /// Unread responses cause backpressure too, so read them while you send. A write can fail with QUEUE_FULL only if 128 MiB of
-        /// writes are queued. Then all later writes fail, as after DATABASE_UNAVAILABLE. The stream ends with SHUTTING_DOWN when the store stops.
+        /// writes are queued. Then all later writes fail, as after DATABASE_UNAVAILABLE. The stream ends with SHUTTING_DOWN when the
+        /// store stops.
         ///
         /// A client without any permission cannot open a stream, and its open streams end with NOT_ALLOWED.
         async fn write_stream(

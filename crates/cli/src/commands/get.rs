@@ -25,12 +25,12 @@ use crate::output::{Format, Show, format_duration, ms, say};
 /// A holder of several slots, such as a worker with its shards, gets one line with the slot count.
 /// Another line lists the slots without an owner. NAME#3 shows slot 3 alone.
 ///
-/// JSON: resource, held, holder_count, queue_length, lock_delay_count, lock_delay_ends_in_ms, held_for_ms,
-/// and these fields of the oldest lease: token, holder, principal, ttl_ms, ends_in_ms, revoked,
-/// kind, slot, slots and note; null for none. The lists other_leases, lock_delays and queue have at
-/// most 100 claims each. Claims in the queue also have waited_for_ms and disconnected. slot_map has
-/// slots, holders (each with its slots), unowned, and complete_below (the map is truncated after
-/// 4,096 leases).
+/// JSON: resource, held, holder_count, queue_length, lock_delay_count, lock_delay_ends_in_ms,
+/// held_for_ms, and these fields of the oldest lease: token, holder, principal, ttl_ms, ends_in_ms,
+/// revoked, kind, slot, slots and note; null for none. The lists other_leases, lock_delays and
+/// queue have at most 100 claims each. Claims in the queue also have waited_for_ms and
+/// disconnected. slot_map has slots, holders (each with its slots), unowned, and complete_below
+/// (the map is truncated after 4,096 leases).
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:

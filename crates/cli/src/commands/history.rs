@@ -22,7 +22,8 @@ const DAY_MS: u64 = 86_400_000;
 /// which may be later than the real time.
 ///
 /// JSON: one object with the lists claims, refusals, leaders and gaps; times are unix milliseconds.
-/// Only resource, holder, token and state of the claims are stable: any version can change the rest.
+/// Only resource, holder, token and state of the claims are stable: any version can change the
+/// rest.
 ///
 /// Exits with 1 if the history does not show who held the resource at the time in --at.
 #[derive(Debug, clap::Args)]

@@ -147,8 +147,8 @@ impl Claims {
     }
 
     /// Handles a new stream. Renews all claims immediately, because a node pushes only events of
-    /// claims that it has seen on the same stream. `request_id_retention`: how long the cluster remembers
-    /// ended request ids.
+    /// claims that it has seen on the same stream. `request_id_retention`: how long the cluster
+    /// remembers ended request ids.
     pub fn on_stream_opened(&mut self, request_id_retention: Duration, now: Reading) {
         self.advance_to(&now);
         self.settings.request_id_retention = request_id_retention;

@@ -187,8 +187,8 @@ fn read_ended_ids(reader: &mut Reader<'_>, settings: &Settings) -> Result<EndedI
 struct_layout!(
     Settings {
         claims_max, waiters_per_resource_max, claims_per_client_max, waiters_per_client_max,
-        ttl_min, ttl_max, request_id_retention_ms, request_ids_retained_max, stamp_interval_ms, ends_per_entry,
-        lock_delay_max, claim_bytes_max
+        ttl_min, ttl_max, request_id_retention_ms, request_ids_retained_max,
+        stamp_interval_ms, ends_per_entry, lock_delay_max, claim_bytes_max
     },
     check: check_settings
 );

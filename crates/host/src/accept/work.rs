@@ -99,9 +99,9 @@ impl Scheduler {
         self.is_paused.load(Ordering::Acquire)
     }
 
-    /// Lets other tasks run `rounds` times, and then ends the pause. Only one connection of a caller
-    /// counts down its rounds at a time, because a flood would otherwise fill the run queue for
-    /// seconds.
+    /// Lets other tasks run `rounds` times, and then ends the pause. Only one connection of a
+    /// caller counts down its rounds at a time, because a flood would otherwise fill the run queue
+    /// for seconds.
     pub(super) async fn resume_after(&self, rounds: usize, is_protected: bool) {
         if rounds > 0 {
             let _alone = self.caller.waiting[usize::from(is_protected)].lock().await;

@@ -32,7 +32,8 @@ pub enum BadVariable {
     /// The client-side CA variable is set, but the port does not authenticate clients.
     #[error(
         "only clients read this variable, so this server would not require client certificates; \
-         set {PREFIX}TLS__CA, or {PREFIX}TLS__REQUIRE_CLIENT_CERTIFICATE=false if everybody may connect"
+         set {PREFIX}TLS__CA, or {PREFIX}TLS__REQUIRE_CLIENT_CERTIFICATE=false if everybody may \
+         connect"
     )]
     ClientCa,
     /// The value is not text.

@@ -138,8 +138,9 @@ impl Monitor {
         })
     }
 
-    /// Opens the metrics port if one is configured, and begins to watch the free space of `data_dir`.
-    /// The disk is polled on a separate thread, because a disk that hangs must not delay a probe.
+    /// Opens the metrics port if one is configured, and begins to watch the free space of
+    /// `data_dir`. The disk is polled on a separate thread, because a disk that hangs must not
+    /// delay a probe.
     pub fn start(
         self: &Arc<Self>,
         config: &MonitorConfig,

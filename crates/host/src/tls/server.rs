@@ -28,7 +28,8 @@ pub struct TlsServer {
 impl TlsServer {
     /// Reads the files.
     ///
-    /// * `require_client_certificate`: whether a client must present a certificate, if there is a CA.
+    /// * `require_client_certificate`: whether a client must present a certificate, if there is a
+    ///   CA.
     /// * `allowed`: who may connect. `None`: everybody whose certificate is valid.
     /// * `plain_text`: whether connections without TLS are accepted as well. They pass without
     ///   a certificate, so `allowed` does not apply to them.

@@ -49,7 +49,8 @@ pub(crate) fn prepare(
         data: "data",
         // Elections are fast and snapshots frequent, so that a run contains many of both.
         node_config: format!(
-            "advertise_client_address = \"{{name}}:{CLIENT_PORT}\"\nadvertise_peer_address = \"{{name}}:{PEER_PORT}\"\n\
+            "advertise_client_address = \"{{name}}:{CLIENT_PORT}\"\n\
+             advertise_peer_address = \"{{name}}:{PEER_PORT}\"\n\
              [timing]\nheartbeat = \"75ms\"\nelection_min = \"250ms\"\nelection_max = \"500ms\"\n\
              [snapshots]\nentries = {entries}\nkeep_entries = {keep}\n\
              [tls]\nplain_text = true\n[peer_tls]\nplain_text = true"

@@ -86,8 +86,9 @@ impl Session {
         }
     }
 
-    /// Whether a commit will wait for a standby, or need not because of `postgres.allow_unreplicated`.
-    /// `standbys` is the server's `synchronous_standby_names`, which can change at any time.
+    /// Whether a commit will wait for a standby, or need not because of
+    /// `postgres.allow_unreplicated`. `standbys` is the server's `synchronous_standby_names`, which
+    /// can change at any time.
     pub(super) fn waits_for_standby(&self, standbys: &str) -> bool {
         self.allow_unreplicated || !standbys.trim().is_empty()
     }

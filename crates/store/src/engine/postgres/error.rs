@@ -44,8 +44,8 @@ pub(super) enum ConnectError {
     Tables(#[source] Option<Error>),
     #[error(
         "the database does not wait for a standby, so writes would be lost if the primary fails: \
-         set `synchronous_standby_names` in PostgreSQL, or `postgres.allow_unreplicated = true` in the store's \
-         config if there is no standby"
+         set `synchronous_standby_names` in PostgreSQL, or `postgres.allow_unreplicated = true` \
+         in the store's config if there is no standby"
     )]
     Single,
     #[error("{READ_ONLY}")]

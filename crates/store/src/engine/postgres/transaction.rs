@@ -313,7 +313,8 @@ async fn write_metadata(
     Ok(true)
 }
 
-/// Makes the binding follow the setting `postgres.allow_unreplicated`, which may have changed since `adopt`.
+/// Makes the binding follow the setting `postgres.allow_unreplicated`, which may have changed since
+/// `adopt`.
 pub(super) async fn follow_allow_unreplicated(session: &Session) -> Result<(), TransactionError> {
     let Session { client, sql, allow_unreplicated, .. } = session;
     let changed = async {

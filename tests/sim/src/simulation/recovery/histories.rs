@@ -58,7 +58,8 @@ impl World {
     }
 
     /// Treats a request id as a new claim if it reappears after the cluster has forgotten it. This
-    /// happens if a frozen node holds a copy of a request for longer than `request_id_retention_ms`.
+    /// happens if a frozen node holds a copy of a request for longer than
+    /// `request_id_retention_ms`.
     fn allow_for_forgotten_ids(&self, records: &mut [Record]) {
         // A fast clock shortens the retention time by up to 13 %.
         let memory_ns = self.plan.settings.request_id_retention_ms * 85 / 100 * 1_000_000;
