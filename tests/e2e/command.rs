@@ -77,7 +77,7 @@ async fn lease_subcommands_have_the_documented_output_and_exit_codes() {
     object(&format!("release {lease}")).await;
     let (pool, closed) = (object("get pool").await, object("get pool#1").await);
     assert_eq!(pool["token"], oldest["token"]);
-    assert_eq!(fields(&pool, "held holders in_lock_delay queue_length"), "true 1 1 0");
+    assert_eq!(fields(&pool, "held holder_count lock_delay_count queue_length"), "true 1 1 0");
     assert_eq!(fields(&closed, "held holders token"), "false 0 null");
     assert!(text(&run(&["list", "pool#1"]).await).contains("in lock-delay"));
 }

@@ -829,7 +829,7 @@ fn a_denial_cancels_an_unsettled_acquire_and_does_not_stop_renewals_or_releases(
 }
 
 #[test]
-fn an_old_member_is_blamed_for_a_timeout_only_if_no_attempt_may_have_applied() {
+fn an_outdated_member_is_blamed_for_a_timeout_only_if_no_attempt_may_have_applied() {
     for (first, is_definite) in [(Fault::OutdatedMember, true), (unknown(), false)] {
         let mut harness = Harness::acquiring(0);
         for fault in [first, Fault::OutdatedMember] {

@@ -35,7 +35,7 @@ pub struct Lease {
     request: RequestId,
     token: FencingToken,
     received_at: u64,
-    /// `None` after a drop or `leave`.
+    /// `None` after a drop or `detach`.
     guard: Option<Arc<LeaseGuard>>,
     changes: watch::Receiver<LeaseState>,
     notice_call: Call<()>,
