@@ -1,5 +1,5 @@
-//! Checks that messages carry durations and never absolute times, because the clocks of two
-//! machines differ.
+//! Checks that messages carry durations instead of absolute times, because the clocks of two
+//! machines differ. Only the time of an event is absolute, and it is for display.
 
 use leasehold_api::DESCRIPTORS;
 use prost::Message;
@@ -21,15 +21,27 @@ fn foreign_types(messages: &[DescriptorProto]) -> Vec<(String, String)> {
 }
 
 #[test]
-fn no_message_carries_an_absolute_time() {
+fn only_an_event_carries_an_absolute_time() {
     let set = FileDescriptorSet::decode(DESCRIPTORS).expect("written by our own build");
     let ours = set.file.iter().filter(|file| file.package().starts_with("leasehold."));
     let fields: Vec<_> = ours.flat_map(|file| foreign_types(&file.message_type)).collect();
     let of = |kind: &str| fields.iter().filter(|(_, of)| of == kind).count();
     assert!(of(".google.protobuf.Duration") >= 5, "this test cannot see durations: {fields:?}");
-    for (field, kind) in &fields {
-        assert_ne!(kind, ".google.protobuf.Timestamp", "{field}");
-    }
+    let timestamps = fields.iter().filter(|(_, kind)| kind == ".google.protobuf.Timestamp");
+    assert_eq!(Vec::from_iter(timestamps.map(|(field, _)| field)), ["Event.time"]);
+}
+
+#[test]
+fn no_field_of_a_stable_service_has_a_unit_of_time_in_its_name() {
+    let set = FileDescriptorSet::decode(DESCRIPTORS).expect("written by our own build");
+    let has_unit =
+        |name: &str| ["_ms", "_us", "_ns", "_seconds"].iter().any(|it| name.ends_with(it));
+    let files = set.file.iter().filter(|file| {
+        let mut fields = file.message_type.iter().flat_map(|message| &message.field);
+        fields.any(|field| has_unit(field.name()))
+    });
+    let names = Vec::from_iter(files.map(|file| file.name()));
+    assert_eq!(names, ["leasehold/admin/v1/diagnostics.proto"]);
 }
 
 #[test]

@@ -57,13 +57,6 @@ def test_the_error_list_of_a_proto_file_matches_the_code(package, refusals):
             assert (grpc_status, set(keys) - set(rows[reason].metadata)) == (rows[reason].grpc_status, set()), reason
 
 
-def test_no_stable_service_has_an_integer_for_a_time():
-    stable = [file for file in ROOT.glob("proto/leasehold/*/v1/*.proto") if file.stem not in ("peer", "diagnostics")]
-    integers = [name for file in stable for name in re.findall(r"(?:int|fixed)\d\d>? (\w+) = \d+;", file.read_text())]
-    assert "token" in integers
-    assert [name for name in integers if re.search(r"(^|_)([num]?s|seconds|time|ttl|duration)$", name)] == []
-
-
 def test_each_page_is_in_the_table_of_contents():
     listed = re.findall(r"\]\((.*)\)", (DOCS / "SUMMARY.md").read_text())
     assert {DOCS / page for page in ["SUMMARY.md", *listed]} == set(DOCS.rglob("*.md"))

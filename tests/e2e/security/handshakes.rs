@@ -180,7 +180,7 @@ fn a_chain_expires_with_its_first_certificate_and_a_ca_bundle_with_its_last() {
 fn a_printed_config_keeps_its_security_settings() {
     let files = SecurityFiles::new();
     let Options { node_keys, node_config, store_config, .. } = files.options();
-    let both = "data_dir = 'data'\nhttp = { listen = '[::1]:3', tls = true }\n";
+    let both = "data_dir = 'data'\nmetrics = { listen = '[::1]:3', tls = true }\n";
     let own = "cluster_name = 'c'\nclient_listen = '[::1]:1'\npeer_listen = '[::1]:2'\n";
     let node =
         leasehold_server::Config::parse(&format!("{both}{own}{node_keys}{node_config}")).unwrap();

@@ -22,8 +22,8 @@ const BASIC_BATCH: &str = "0101 ac02 06 \
     03 046c6f636b 07 0101 00 00 \
     04 616e6e20202020202020202020202020 8780808001 00000000 00 00 \
     05 \
-    06 80897a a08d06 80c2d72f 80c2d72f e807 80b89929 e0d403 c0843d fa01 8002 80dddb01 80808040 \
-    07 a08d06 80c2d72f 80c2d72f e807 80b89929 e0d403 c0843d fa01 8002 80dddb01 80808040";
+    06 80897a a08d06 00 00 e807 80b89929 e0d403 c0843d fa01 8002 80dddb01 80808040 \
+    07 a08d06 00 00 e807 80b89929 e0d403 c0843d fa01 8002 80dddb01 80808040";
 
 /// Golden bytes for the optional features: claim options, `work_stopped`, notes, `ReleaseRest`,
 /// `Withdraw`, `Disconnect` and `Revoke`.
@@ -112,7 +112,7 @@ fn the_snapshot_format_of_version_1_is_stable() {
     let [ann, bob, eve] = [acquire("ann"), wait("bob", 30_000), cancel("eve")];
     state.apply(LeaseTime(1_000), &[ann, bob, eve, revoke("lock", 1)]);
     let golden = "0401 \
-        80897a a08d06 80c2d72f 80c2d72f e807 e0d403 e0d403 c0843d fa01 8002 80dddb01 80808040 \
+        80897a a08d06 00 00 e807 e0d403 e0d403 c0843d fa01 8002 80dddb01 80808040 \
         e807 00 06 02 00 \
         02 \
         046c6f636b 03616e6e 616e6e20202020202020202020202020 01 00000000 01 904e 904e f855 \
@@ -308,7 +308,7 @@ fn the_encoding_of_outcomes_and_claims_is_stable() {
     };
     let outcomes = encode_outcomes(DataVersion::OLDEST, &every_outcome());
     let snapshot = busy_state().snapshot();
-    assert_eq!([hash(&outcomes), hash(&snapshot)], [777027917748149056, 13588499247712860217]);
+    assert_eq!([hash(&outcomes), hash(&snapshot)], [7419783812391507556, 958718986209884097]);
 }
 
 /// A small change to a document. The result may still be valid.

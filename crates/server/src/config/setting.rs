@@ -101,7 +101,7 @@ mod tests {
             (
                 "ttl",
                 "2s",
-                "one of claim_bytes_max, claims_max, claims_per_client_max, request_id_retention, ",
+                "one of claim_bytes_max, claims_max, claims_per_client_max, lock_delay_max, ",
             ),
             ("claims_max", "many", "a whole number"),
             ("claims_max", "0", "1 to 100000000"),
