@@ -147,7 +147,7 @@ groups:
 
       # The window covers the moments in which a failing worker tries its full share again.
       - alert: WorkersLimited
-        expr: max by (cluster, prefix) (max_over_time(leasehold_limited_workers[3m]) and on (cluster, instance) leasehold_is_leader == 1) > 0
+        expr: max by (cluster, prefix) (max_over_time(leasehold_limited_shard_workers[3m]) and on (cluster, instance) leasehold_is_leader == 1) > 0
         for: 10m
         labels: {service: leasehold, severity: ticket}
         annotations:

@@ -65,9 +65,9 @@ def a_worker_with_another_count_fails_and_takes_and_moves_nothing(testbed):
             worker.request.fails("BAD_FIELD", naming=words)
 
     for resource, fields in [("orders", {"kind": "LEASE_KIND_SLOT", "slots": 17}), ("orders/workers/the-rival", {"note": "shards=17 unknown-word"})]:
-        other, token = cluster.acquire(resource, **fields), cluster.call("List")["nextToken"]
+        other, token = cluster.acquire(resource, **fields), cluster.call("List")["nextFencingToken"]
         expect_refusal(group.start(driver, "a"), "the-rival")
-        expect(cluster.call("List")["nextToken"] == token, "a worker with another count has joined")
+        expect(cluster.call("List")["nextFencingToken"] == token, "a worker with another count has joined")
         cluster.release(other)
 
     # The conflicting shard count appears after the first check. A lease without a shard count does not belong to a worker.

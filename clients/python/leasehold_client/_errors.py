@@ -32,7 +32,7 @@ class Error(Exception):
 
     Attributes:
         reason: The stable name of the error, such as "HELD". The proto files list the servers' reasons. The client
-            adds "LEASE_LOST", "CLOSED" after `close`, and "FORKED" for a call that a forked child has inherited.
+            adds "LEASE_LOST", "CLOSED" after `close`, and "USED_AFTER_FORK" for a call that a forked child has inherited.
             A newer server can add reasons. Such an error is `Unavailable` after retries, or `Refused` if the server
             says that nothing was applied. Otherwise it has this class, and the request may have taken effect.
         metadata: Machine-readable details, such as {"resource": "jobs/report"}.

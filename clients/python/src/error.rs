@@ -73,7 +73,7 @@ pub(crate) fn to_python(failure: impl Into<Failure>) -> PyErr {
 pub(crate) fn inherited() -> PyErr {
     let message = "this call began before a fork, and belongs to the parent process; repeat the \
         call in this process";
-    python::Error::new_err((message, "FORKED"))
+    python::Error::new_err((message, "USED_AFTER_FORK"))
 }
 
 pub(crate) fn lost(resource: &str, token: u64, why: impl Display) -> PyErr {

@@ -44,7 +44,7 @@ def test_a_forked_child_can_use_the_inherited_client_and_store_but_not_the_lease
             for use in (lease.check, lambda: lease.set_note("child"), lambda: fenced.put("key", "child"),
                         lambda: fenced.delete("key"), lambda: store.fenced(lease).get("key")):
                 assert "forked" in str(raises(LeaseLost, use))
-            assert raises(Error, lambda: next(leaders)).reason == "FORKED"
+            assert raises(Error, lambda: next(leaders)).reason == "USED_AFTER_FORK"
             raises(Held, lambda: client.acquire(resource))
             with client.acquire(resource + "/child") as own:
                 store.fenced(own).put("key", "child")
@@ -174,7 +174,7 @@ def test_a_forked_child_does_not_receive_the_grant_that_its_parent_waits_for(clu
     program.send_signal(signal.SIGUSR1)
     program.expect("forked")
     first.release()
-    assert program.finish().endswith("FORKED\nforked\ngranted\n")
+    assert program.finish().endswith("USED_AFTER_FORK\nforked\ngranted\n")
 
 
 def test_a_child_does_not_keep_the_lease_of_its_dead_parent(client, resource, start):

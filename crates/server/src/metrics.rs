@@ -176,7 +176,7 @@ impl Recorder {
         scrape.gauges("unowned_shards", help, by, unowned);
         let limited = known().zip(&degraded).map(|((prefix, _), it)| (prefix, it.1 as f64));
         let help = "Shard workers that have lowered their capacity, because they cannot run more";
-        scrape.gauges("limited_workers", help, by, limited);
+        scrape.gauges("limited_shard_workers", help, by, limited);
         let grants = groups().map(|(prefix, it)| (prefix, it.grants));
         scrape.counters("grants", "Leases granted while this node was the leader", by, grants);
         let ends = groups().flat_map(|([prefix], it)| {

@@ -148,7 +148,7 @@ struct RawConfig {
     access: Option<PathBuf>,
     grant_keys: Option<PathBuf>,
     tls: TlsSection,
-    prefixes: Vec<String>,
+    monitored_prefixes: Vec<String>,
     metrics: MetricsSection,
     log: LogSection,
 }
@@ -212,7 +212,7 @@ impl From<&Config> for RawConfig {
             access: config.access.clone(),
             grant_keys: config.grant_keys.clone(),
             tls: config.tls.section(config.listen),
-            prefixes: config.monitor.prefixes.to_vec(),
+            monitored_prefixes: config.monitor.prefixes.to_vec(),
             metrics: (&config.monitor).into(),
             log: (&config.log).into(),
         }
@@ -238,7 +238,7 @@ impl TryFrom<RawConfig> for Config {
             listen,
             access: raw.access,
             grant_keys: raw.grant_keys,
-            monitor: raw.metrics.checked(raw.prefixes, &tls, &[listen])?,
+            monitor: raw.metrics.checked(raw.monitored_prefixes, &tls, &[listen])?,
             tls,
             floor: Floor::new(raw.floor),
             cluster_id: ClusterId::parse_optional(&raw.cluster_id)?,
@@ -343,7 +343,10 @@ mod tests {
         let engine =
             EngineConfig::Postgres(PostgresConfig { url, allow_unreplicated: true, ca: None });
         let text = Config { engine, ..Config::default() }.to_toml();
-        assert!(text.contains("[postgres]\nurl = \"(secret)\"\nsingle = true\n"), "{text}");
+        assert!(
+            text.contains("[postgres]\nurl = \"(secret)\"\nallow_unreplicated = true\n"),
+            "{text}"
+        );
     }
 
     fn error_of(text: &str) -> String {

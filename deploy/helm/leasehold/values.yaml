@@ -31,8 +31,8 @@ nodes:
     size: 4Gi
     # Empty: the default class.
     storageClass: ""
-  # Keys of config/leasehold.toml, such as {timing: {heartbeat: 100ms}, prefixes: [jobs/]}. The section `cluster` applies only to
-  # a new cluster.
+  # Keys of config/leasehold.toml, such as {timing: {heartbeat: 100ms}, monitored_prefixes: [jobs/]}. The section `cluster`
+  # applies only to a new cluster.
   settings: {}
   # Do not set a CPU limit, because throttling pauses the leader.
   resources:

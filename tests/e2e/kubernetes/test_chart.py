@@ -58,7 +58,7 @@ def test_an_invalid_chart_value_fails_with_a_suggested_fix(release):
         assert_fails(release.try_helm("template", f"--set={value}"), value.partition("=")[0], remedy)
     for name in "a" * 33, "1st", "a.b":
         assert_fails(attempt("helm", "template", name, CHART), "Choose another name")
-    (release.directory / "values.yaml").write_text("nodes: {settings: {prefixes: [a/, b/], cluster: {claims_max: 5000000}}}")
+    (release.directory / "values.yaml").write_text("nodes: {settings: {monitored_prefixes: [a/, b/], cluster: {claims_max: 5000000}}}")
     rendered = release.helm("template", "--set=store.enabled=false", "--values", release.directory / "values.yaml")
     variables = re.findall(r"name: (LEASEHOLD__\w+)\n +value: (.*)", rendered.replace("$(POD)", "pod").replace('"/data"', f'"{release.directory}"'))
     config = run("leasehold", "server", "--check", env=os.environ | {name: json.loads(value) for name, value in variables})

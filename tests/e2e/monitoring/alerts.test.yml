@@ -275,8 +275,8 @@ tests:
       - {series: 'leasehold_is_leader{instance="b"}', values: 0x30}
       - {series: 'leasehold_unowned_shards{instance="a", prefix="orders"}', values: 9x3 0x5 40x20}
       - {series: 'leasehold_unowned_shards{instance="b", prefix="orders"}', values: 99x30}
-      - {series: 'leasehold_limited_workers{instance="a", prefix="orders"}', values: 20x2 0x6 1x5 0 1x13}
-      - {series: 'leasehold_limited_workers{instance="b", prefix="orders"}', values: 9x30}
+      - {series: 'leasehold_limited_shard_workers{instance="a", prefix="orders"}', values: 20x2 0x6 1x5 0 1x13}
+      - {series: 'leasehold_limited_shard_workers{instance="b", prefix="orders"}', values: 9x30}
     alert_rule_test:
       - {alertname: ShardsUnowned, eval_time: 14m}
       - alertname: ShardsUnowned

@@ -19,7 +19,7 @@ MONITORING = ROOT / "deploy" / "monitoring"
 RULES = (MONITORING / "alerts.yml").read_text()
 GUIDE = (ROOT / "docs" / "alerts.md").read_text()
 ALERTS = re.findall(r"- alert: (\w+)", RULES)
-PREFIXES = 'prefixes = ["jobs/", "billing/"]\n'
+PREFIXES = 'monitored_prefixes = ["jobs/", "billing/"]\n'
 # One client may use half of the claims. The timeouts are long, so that a busy machine causes no election and no
 # SlowMember alert.
 CLAIMS_MAX = 8

@@ -253,7 +253,7 @@ async fn the_history_flags_a_release_after_a_late_renewal() {
 
 #[tokio::test]
 async fn busy_resources_do_not_evict_the_history_of_other_prefixes_or_expired_leases() {
-    let node_keys = "prefixes = ['busy/']".to_owned();
+    let node_keys = "monitored_prefixes = ['busy/']".to_owned();
     let node_config = "[limits]\nhistory_records_max = 10".to_owned();
     let options = Options { node_keys, node_config, ..Options::default() };
     let cluster = Cluster::start_with(1, options).await;

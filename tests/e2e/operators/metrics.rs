@@ -17,7 +17,7 @@ use crate::harness::wire::{self, acquire};
 use crate::harness::{Cluster, Options, full_disk, text, wait_for};
 use crate::security::SecurityFiles;
 
-const PREFIXES: &str = "prefixes = ['jobs/', 'jobs/nightly/']\n";
+const PREFIXES: &str = "monitored_prefixes = ['jobs/', 'jobs/nightly/']\n";
 const HTTP: &str = "[metrics]\nlisten = '127.0.0.1:0'\n";
 
 /// The status and the body of the response. `None` if the port is closed.
@@ -229,13 +229,17 @@ async fn each_event_updates_its_metric_and_clients_cannot_increase_cardinality()
     run_ok(&cluster, "cluster set claims_max 100").await;
     tracker.wait_for(&cluster, &["limit_max{limit=claims_max} +282"]).await;
     let [shard, worker] = start_group(&cluster).await;
-    tracker.wait_for(&cluster, &["unowned_shards{prefix=jobs/} +9", "limited_workers +3"]).await;
+    tracker
+        .wait_for(&cluster, &["unowned_shards{prefix=jobs/} +9", "limited_shard_workers +3"])
+        .await;
     let report = run(&cluster, "--timeout=1m doctor").await.1;
     for finding in ["3 of the 4 shards of jobs/g have no owner", "claims are refused: a runs 1"] {
         assert!(report.contains(finding), "{report}");
     }
     run_ok(&cluster, &format!("release jobs/g/workers/a --token {worker}")).await;
-    tracker.wait_for(&cluster, &["limited_workers{prefix=jobs/} -3", "unowned_shards +0"]).await;
+    tracker
+        .wait_for(&cluster, &["limited_shard_workers{prefix=jobs/} -3", "unowned_shards +0"])
+        .await;
     run_ok(&cluster, &format!("release jobs/g --token {shard}")).await;
     tracker.wait_for(&cluster, &["unowned_shards -9"]).await;
     files.write("grant.keys", "no key");
@@ -316,7 +320,7 @@ async fn the_lease_count_metric_is_correct_after_a_snapshot_install() {
     eventually("30 leases", has_all).await;
     let metrics = get_from(&cluster.nodes[follower], "/metrics").1;
     for (name, value) in
-        [("grants_total", "0"), ("unowned_shards", "3.0"), ("limited_workers", "1.0")]
+        [("grants_total", "0"), ("unowned_shards", "3.0"), ("limited_shard_workers", "1.0")]
     {
         assert!(metrics.contains(&format!("{name}{{prefix=\"other\"}} {value}\n")), "{metrics}");
     }

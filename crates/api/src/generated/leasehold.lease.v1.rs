@@ -870,7 +870,7 @@ pub struct ListResponse {
     /// The next token of the cluster at that revision. A lease with a smaller token was granted before that revision, or has
     /// joined an older group of shared leases.
     #[prost(uint64, tag = "4")]
-    pub next_token: u64,
+    pub next_fencing_token: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchRequest {

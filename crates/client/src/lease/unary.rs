@@ -297,7 +297,7 @@ impl Client {
                 self.ask(Purpose::Read, request, |mut to, it| async move { to.list(it).await });
             let page = call.await?;
             let (revision, next_token) =
-                *first.get_or_insert((Revision(page.revision), page.next_token));
+                *first.get_or_insert((Revision(page.revision), page.next_fencing_token));
             for state in page.resources {
                 resources.push(resource_status(state).map_err(unreadable)?);
             }

@@ -1,4 +1,4 @@
-//! The key `prefixes` and the section `[metrics]` of a daemon's config file.
+//! The key `monitored_prefixes` and the section `[metrics]` of a daemon's config file.
 
 use std::cmp::Reverse;
 use std::net::SocketAddr;
@@ -35,8 +35,8 @@ pub struct MonitorConfig {
 }
 
 impl MetricsSection {
-    /// Checks the section and the key `prefixes`. `security` belongs to the client port, and
-    /// `taken` has the addresses of the daemon's other ports.
+    /// Checks the section and the key `monitored_prefixes`. `security` belongs to the client port,
+    /// and `taken` has the addresses of the daemon's other ports.
     pub fn checked(
         self,
         mut prefixes: Vec<String>,
@@ -55,13 +55,17 @@ impl MetricsSection {
         prefixes.dedup();
         if prefixes.len() > PREFIXES_MAX {
             let got = format!("{} prefixes", prefixes.len());
-            return Err(BadField::new("prefixes", got, format!("at most {PREFIXES_MAX}")));
+            return Err(BadField::new(
+                "monitored_prefixes",
+                got,
+                format!("at most {PREFIXES_MAX}"),
+            ));
         }
         for prefix in &prefixes {
             let allowed = "1 to 256 bytes without control characters, and not \"other\"";
-            check_text("prefixes", prefix, 1..=RESOURCE_NAME_BYTES_MAX, allowed)?;
+            check_text("monitored_prefixes", prefix, 1..=RESOURCE_NAME_BYTES_MAX, allowed)?;
             if prefix == OTHER {
-                return Err(BadField::new("prefixes", format!("{prefix:?}"), allowed));
+                return Err(BadField::new("monitored_prefixes", format!("{prefix:?}"), allowed));
             }
         }
         let tls = security.tls.clone().filter(|_| self.tls);
@@ -81,7 +85,7 @@ impl From<&MonitorConfig> for MetricsSection {
 pub struct Prefixes(Vec<String>);
 
 impl Prefixes {
-    /// The value of the key `prefixes`.
+    /// The value of the key `monitored_prefixes`.
     pub fn to_vec(&self) -> Vec<String> {
         self.0.clone()
     }

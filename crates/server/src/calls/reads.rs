@@ -104,7 +104,7 @@ impl Call for pb::ListRequest {
                 .collect(),
             next_page_token: next.unwrap_or_default(),
             revision: revision.0,
-            next_token: next_token.get(),
+            next_fencing_token: next_token.get(),
         })
     }
 }

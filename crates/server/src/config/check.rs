@@ -51,7 +51,11 @@ impl TryFrom<RawConfig> for Config {
             )?,
             access: raw.access,
             grant_keys: raw.grant_keys,
-            monitor: raw.metrics.checked(raw.prefixes, &tls, &[client_listen, peer_listen])?,
+            monitor: raw.metrics.checked(
+                raw.monitored_prefixes,
+                &tls,
+                &[client_listen, peer_listen],
+            )?,
             tls,
             peer_tls: raw.peer_tls.checked(peer_listen).map_err(|bad| bad.inside("peer_tls"))?,
             client_listen,

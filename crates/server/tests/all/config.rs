@@ -259,11 +259,11 @@ fn the_printed_config_lists_only_explicit_cluster_settings_with_their_set_comman
 fn an_environment_variable_overrides_one_key_and_is_parsed_as_its_type() {
     let config = with_variables(&[
         ("LEASEHOLD__NAME", "007"),
-        ("LEASEHOLD__PREFIXES", "jobs/, 12"),
+        ("LEASEHOLD__MONITORED_PREFIXES", "jobs/, 12"),
         ("LEASEHOLD__RUNTIME_THREADS", "2\n"),
         ("LEASEHOLD__TIMING__HEARTBEAT", "20ms"),
     ]);
-    let others = "prefixes = ['jobs/', '12']\nruntime_threads = 2\n\
+    let others = "monitored_prefixes = ['jobs/', '12']\nruntime_threads = 2\n\
                   timing = { election_max = '7s', heartbeat = '20ms' }";
     let same = Config::parse(&format!("{}{others}", SHORT.replace("lease-1", "007")));
     assert_eq!(config.expect("good variables"), same.expect("a valid config"));
@@ -284,7 +284,7 @@ fn an_invalid_environment_variable_is_reported_with_the_allowed_values() {
         ("LEASEHOLD__RUNTIME_THREADS", "s3cret", "a whole number"),
         ("LEASEHOLD__RUNTIME_THREADS", "0", "1 to 64"),
         ("LEASEHOLD__METRICS__TLS", "yes", "true or false"),
-        ("LEASEHOLD__PREFIXES", "['s3cret", "a list"),
+        ("LEASEHOLD__MONITORED_PREFIXES", "['s3cret", "a list"),
         ("LEASEHOLD__DATA_DIR", "", "a directory"),
     ] {
         let error = with_variables(&[(name, value)]).expect_err(name);

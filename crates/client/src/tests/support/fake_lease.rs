@@ -547,7 +547,7 @@ impl LeaseService for FakeNode {
             }
         }
         Ok(Response::new(pb::ListResponse {
-            next_token: 1,
+            next_fencing_token: 1,
             resources,
             next_page_token: if page < 2 { format!("p{}", page + 1) } else { String::new() },
             revision: 7 + page,
