@@ -78,7 +78,7 @@ async fn lease_subcommands_have_the_documented_output_and_exit_codes() {
     let (pool, closed) = (object("get pool").await, object("get pool#1").await);
     assert_eq!(pool["token"], oldest["token"]);
     assert_eq!(fields(&pool, "held holder_count lock_delay_count queue_length"), "true 1 1 0");
-    assert_eq!(fields(&closed, "held holders token"), "false 0 null");
+    assert_eq!(fields(&closed, "held holder_count token"), "false 0 null");
     assert!(text(&run(&["list", "pool#1"]).await).contains("in lock-delay"));
 }
 

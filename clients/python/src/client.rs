@@ -6,8 +6,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use leasehold_admin::ServerKind;
-use leasehold_client::types::{ClaimAnswer, Note, Refusal, ClaimState};
 use leasehold_client::internal::with_causes;
+use leasehold_client::types::{ClaimAnswer, ClaimState, Note, Refusal};
 use leasehold_client::{self as library, AcquireBuilder, ClientConfig, Error, LeaseGuard};
 use leasehold_client::{TlsConnector, TlsFiles};
 use leasehold_clock::{Clock, MachineClock, Reading};

@@ -58,9 +58,7 @@ pub(crate) fn to_python(failure: impl Into<Failure>) -> PyErr {
             python::LeaseLost::new_err
         }
         // `Refused` would promise that nothing was applied.
-        Error::Refused(_) if error.may_have_applied() => {
-            python::Error::new_err
-        }
+        Error::Refused(_) if error.may_have_applied() => python::Error::new_err,
         Error::Store(StoreRefusal::VersionMismatch { .. }) => python::VersionMismatch::new_err,
         Error::Refused(_) | Error::Store(_) | Error::Denied(_) => python::Refused::new_err,
         _ if error.is_outage() => python::Unavailable::new_err,

@@ -191,7 +191,7 @@ impl Admin {
             // This permission includes `inspect`, and the next call needs it anyway.
             *permission = "prune".into();
         }
-        let Listing { resources, next_token, .. } = listing?;
+        let Listing { resources, next_fencing_token: next_token, .. } = listing?;
         // The first lease of a resource is its oldest, and has its smallest token.
         let leases = resources.into_iter().filter_map(|it| match it.lease {
             Some(ClaimAnswer { state: ClaimState::Held { token }, resource, holder, .. }) => {

@@ -21,8 +21,8 @@ use crate::signals;
 ///
 /// Text: time, revision, event, resource, token and holder, separated by tabs; "-" stands for none.
 /// The time is when the event happened, by the clock of a lease node. Kind and note follow, as in
-/// `get`. JSON: time, revision, event, resource, token, holder, claim_id, ttl_ms, kind, slot,
-/// slots, note; null for none.
+/// `get`. JSON: time, revision, event, resource, token, holder, claim_id (in hex), ttl_ms, kind,
+/// slot, slots, note; null for none.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:

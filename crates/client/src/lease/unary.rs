@@ -109,7 +109,7 @@ pub struct Listing {
     pub revision: Revision,
     /// The cluster's next token at that revision. The listing covers every lease with a smaller
     /// token, unless the lease ended before the last page was read.
-    pub next_token: u64,
+    pub next_fencing_token: u64,
 }
 
 impl Client {
@@ -302,7 +302,7 @@ impl Client {
                 resources.push(resource_status(state).map_err(unreadable)?);
             }
             if !next_page(&mut page_token, page.next_page_token)? {
-                return Ok(Listing { resources, revision, next_token });
+                return Ok(Listing { resources, revision, next_fencing_token: next_token });
             }
         }
     }

@@ -149,8 +149,8 @@ pub(crate) fn renewed(raw: pb::RenewResult) -> Result<Result<ClaimAnswer, Proble
 }
 
 fn welcome(raw: pb::SessionWelcome) -> Result<Welcome, BadField> {
-    let no_memory = || BadField::new("request_id_retention", "nothing", "a duration");
-    let request_id_retention = raw.request_id_retention.ok_or_else(no_memory)?;
+    let missing = || BadField::new("request_id_retention", "nothing", "a duration");
+    let request_id_retention = raw.request_id_retention.ok_or_else(missing)?;
     let address = |text: &String| Address::new("address", text).ok();
     Ok(Welcome {
         request_id_retention: std_from_duration("request_id_retention", &request_id_retention)?,

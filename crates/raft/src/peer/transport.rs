@@ -220,7 +220,7 @@ pub enum PeerFault {
     },
     /// A node of this cluster responded, but it is the wrong one or advertises a different address.
     /// The request was not sent.
-    #[error("found node {node_id} at this address, but its `peer_address` is {address}")]
+    #[error("found node {node_id} at this address, but its `advertise_peer_address` is {address}")]
     Misdirected {
         /// The node that answers.
         node_id: NodeId,

@@ -46,7 +46,7 @@ fn the_example_config_matches_the_defaults() {
 fn the_example_lists_every_key_and_fixed_limits_are_not_configurable() {
     let example = example();
     let shape = format!("{:#?}", Config::parse(&example).expect("a valid config"));
-    let spelled_otherwise = ["request_id_retention_ms", "monitor", "written_settings"];
+    let spelled_otherwise = ["request_id_retention_ms", "monitor", "prefixes", "written_settings"];
     let fixed = ["stamp_interval_ms", "ends_per_entry", "client_keepalive", "watch_progress"];
     for line in shape.lines() {
         let Some((key, _)) = line.trim().split_once(':') else { continue };

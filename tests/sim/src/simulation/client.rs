@@ -167,7 +167,9 @@ impl Intervener {
             if progress.faults_are_over.load(Ordering::Relaxed) {
                 return;
             }
-            let Ok(Listing { resources, next_token, .. }) = listing else { continue };
+            let Ok(Listing { resources, next_fencing_token: next_token, .. }) = listing else {
+                continue;
+            };
             let leases = resources.into_iter().filter_map(|resource| resource.lease);
             let leases =
                 Vec::from_iter(leases.filter(|it| it.holder.as_str().starts_with("client-")));
