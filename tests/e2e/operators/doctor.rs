@@ -304,9 +304,9 @@ async fn doctor_finds_a_fast_clock_a_slow_disk_and_bad_links() {
                 .await?
                 .round_trips
                 .into_values()
-                .map(|took| duration_from_response(Some(took)).as_millis()),
+                .map(|took| duration_from_response(Some(took)).as_micros()),
         );
-        matches!(round_trips[..], [one, other] if one.min(other) > 50).then_some(())
+        matches!(round_trips[..], [one, other] if one.min(other) > 50_000).then_some(())
     };
     eventually("the bad links", has_noticed).await;
     let expected = [

@@ -3,8 +3,8 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use leasehold_api::duration_from_ms;
 use leasehold_api::pb::admin::v1::{Certificate, ConfiguredSetting, LimitRefusal, LimitUsage};
+use leasehold_api::{duration_from_ms, duration_from_std};
 
 use super::cluster::{Cluster, Disk, Event, LAST_TOKEN, Loss, Store, address};
 use super::servers::{Failure, FakeServer, NOW_MS, Network};
@@ -120,13 +120,21 @@ async fn each_fault_of_a_node_is_reported_from_its_threshold_on() {
     let rows: &[Row] = &[
         (|it| it.drift_ppm = 1_001, "Down CLOCK_RATE"),
         (|it| it.drift_ppm = -1_001, "Down CLOCK_RATE"),
-        (|it| it.node().sync_duration = Some(duration_from_ms(4_999)), "Warning SLOW_DISK"),
+        (
+            |it| {
+                it.node().sync_duration = Some(duration_from_std(Duration::from_micros(4_999_999)))
+            },
+            "Warning SLOW_DISK",
+        ),
         (
             |it| it.node().sync_duration = Some(duration_from_ms(5_000)),
             "Degraded DISK_HANGS, Warning SLOW_DISK",
         ),
         (
-            |it| *it.node().round_trips.values_mut().last().unwrap() = duration_from_ms(101),
+            |it| {
+                *it.node().round_trips.values_mut().last().unwrap() =
+                    duration_from_std(Duration::from_micros(100_001))
+            },
             "Warning SLOW_LINK",
         ),
         (|it| it.latency_ms = 900, ""),
