@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold_client::internal::Moment;
-use leasehold_client::internal::valid_until_from_response;
+use leasehold_client::internal::{Moment, valid_until_from_response};
 use leasehold_client::{Client, Error, LeaseGuard, LostReason};
 use leasehold_clock::{Clock, MachineClock};
 use leasehold_types::LeaseKind;

@@ -342,9 +342,9 @@ impl LeaseGuard {
         }
     }
 
-    /// Stops renewing, but does not release: the lease remains held until its ttl runs out. That
-    /// can be much less than a ttl from now, so read its [`state`](Self::state) first. For programs
-    /// that pass the token to another process and exit.
+    /// Stops renewing, but does not release: the lease remains held until its ttl runs out. Much
+    /// less than a ttl can be left, so read its [`state`](Self::state) first. For programs that
+    /// pass the token to another process and exit.
     pub fn detach(self) {
         // If the lease has already ended, its release must continue.
         let earlier = self.lease.view.mark_lost(LostReason::Released);
