@@ -140,10 +140,14 @@ class Cluster:
         """Runs the CLI."""
         return testkit.run(self.binary, *self.options, "--endpoints", ",".join(self.addresses), *arguments)
 
+    def role(self, address):
+        """The node's role, such as "FOLLOWER". It is empty if the node does not respond."""
+        return self._post(address, "lease.v1.ClusterService/Status", {}).get("role", "").removeprefix("NODE_ROLE_")
+
     def leader(self):
         """The address of the leader, or None."""
         for address in self.addresses:
-            if self._post(address, "lease.v1.ClusterService/Status", {}).get("role") == "NODE_ROLE_LEADER":
+            if self.role(address) == "LEADER":
                 return address
         return None
 
@@ -161,6 +165,17 @@ class Cluster:
         if "code" in answer and answer.get("reason") not in refusals:
             raise Failure(f"the runner's {method} {request} has failed: {answer}")
         return answer
+
+    def call_store(self, method, **request):
+        answer = self._post(self.store, f"store.v1.StoreService/{method}", request)
+        if "code" in answer:
+            raise Failure(f"the runner's {method} {request} has failed at the store: {answer}")
+        return answer
+
+    def counter(self, resource):
+        """The value of the resource's key `counter` in the store, or 0."""
+        entry = self.call_store("Get", resource=resource, key="counter").get("entry", {})
+        return int(base64.b64decode(entry.get("value", "")) or 0)
 
     def _connect(self, address, tls):
         if tls:

@@ -118,6 +118,10 @@ class Lease:
     def should_stop(self):
         return self.send("should_stop").succeeds()["should_stop"]
 
+    def increments_to(self, value):
+        found = self.send("increment").succeeds()["value"]
+        expect(found == value, f"the counter of {self.resource!r} must be {value}, but is {found}")
+
     def wait_for_notice(self):
         """Waits for the event `notice` without sending a request. Returns the lease's remaining time at that event."""
         wait_for(lambda: self.id in self.driver.notices, f"notice for {self.resource!r}")

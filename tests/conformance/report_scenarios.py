@@ -142,24 +142,26 @@ def the_history_tells_finished_work_from_abandoned_work(testbed):
     testbed.resume()
     expected.append(("never-used", token, "released"))
 
-    failing = Group(testbed, "failing", 1, work="fail").start(driver, "a")
-    expected.append(("failing", wait_for(failing.work, "the work that fails")[0].token, "abandoned"))
-    group = Group(testbed, "orders", 2)
-    first = group.start(driver, "a")
-    group.wait_for_shares({first: 2})
-    group.wait_for_shares({first: 1, group.start(driver, "b"): 1})
-    [moved] = [work.token for work in first.work() if work not in first.running()]
-    expected.append(("orders", moved, "released"))
-    for worker in failing, *group.workers:
-        worker.leave().succeeds()
+    if testbed.has_shards:
+        failing = Group(testbed, "failing", 1, work="fail").start(driver, "a")
+        expected.append(("failing", wait_for(failing.work, "the work that fails")[0].token, "abandoned"))
+        group = Group(testbed, "orders", 2)
+        first = group.start(driver, "a")
+        group.wait_for_shares({first: 2})
+        group.wait_for_shares({first: 1, group.start(driver, "b"): 1})
+        [moved] = [work.token for work in first.work() if work not in first.running()]
+        expected.append(("orders", moved, "released"))
+        for worker in failing, *group.workers:
+            worker.leave().succeeds()
 
     acquire("closed", "abandoned")
     close(driver)
     history = testbed.cluster.history()
     for resource, token, state in expected:
         expect(history.get(token) == state, f"the history of {resource!r} must say {state}, but says {history.get(token)}")
-    lines = log_lines(driver, NOTICE, "orders", moved)
-    expect(len(lines) == 1 and "info" in lines[0].lower(), f"the hand-over of a shard must have one line of the level info, but has {lines}")
+    if testbed.has_shards:
+        lines = log_lines(driver, NOTICE, "orders", moved)
+        expect(len(lines) == 1 and "info" in lines[0].lower(), f"the hand-over of a shard must have one line of the level info, but has {lines}")
 
 
 @scenario(59)

@@ -16,7 +16,8 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import report_scenarios  # noqa: F401, because it adds to SCENARIOS
-import shard_scenarios  # noqa: F401, because it adds to SCENARIOS
+import shard_scenarios
+import store_scenarios  # noqa: F401, because it adds to SCENARIOS
 import testkit
 import upgrade_scenarios  # noqa: F401, because it adds to SCENARIOS
 import waiter_scenarios  # noqa: F401, because it adds to SCENARIOS
@@ -58,11 +59,11 @@ def run_and_check(scenario, testbed):
     return problems
 
 
-def run(scenario, directory, options):
+def run(scenario, directory, options, places):
     """Runs and reports one scenario. Returns its figures, or None if it has failed."""
-    with ExitStack() as stack:
+    with places, ExitStack() as stack:
         with _starts:
-            testbed = Testbed(stack, directory / str(scenario.number), options.leasehold, options.driver, **scenario.cluster)
+            testbed = Testbed(stack, directory / str(scenario.number), options.leasehold, options.driver, options.has_shards, **scenario.cluster)
         began = time.monotonic()
         problems = run_and_check(scenario, testbed)
     name = scenario.run.__name__.replace("_", " ")
@@ -82,6 +83,8 @@ def parse_options():
     parser.add_argument("driver", nargs="+", metavar="DRIVER", help="the driver's command, after --")
     parser.add_argument("--leasehold", default=testkit.LEASEHOLD, metavar="BINARY", help="by default $LEASEHOLD_BINARY, or the release build")
     parser.add_argument("--only", type=chosen, default=SCENARIOS, metavar="N,...", help="run only these scenarios")
+    parser.add_argument("--without-shards", dest="has_shards", action="store_false", help="for a library that has no shards")
+    parser.add_argument("--jobs", type=int, default=len(SCENARIOS), metavar="N", help="run only this many scenarios at a time")
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the figures to this file")
     options = parser.parse_args()
     for program in (options.leasehold, options.driver[0]):
@@ -94,12 +97,16 @@ def main():
     options, began = parse_options(), time.monotonic()
     for name in [name for name in os.environ if name.startswith("LEASEHOLD_")]:
         del os.environ[name]
-    groups = [[it for it in options.only if not it.runs_alone], *([it] for it in options.only if it.runs_alone)]
-    results = {}
+    skipped = [it for it in options.only if not options.has_shards and it.run.__module__ == shard_scenarios.__name__]
+    if skipped:
+        print(f"skipped, because they need shards: {','.join(str(it.number) for it in skipped)}", flush=True)
+    chosen = [it for it in options.only if it not in skipped]
+    groups = [[it for it in chosen if not it.runs_alone], *([it] for it in chosen if it.runs_alone)]
+    results, places = {}, threading.Semaphore(max(options.jobs, 1))
     with testkit.temporary_directory(MEMORY if os.access(MEMORY, os.W_OK) else None) as directory:
         for group in groups:
             # The last scenarios start first, because they take longest.
-            runs = {scenario.number: in_background(run, scenario, directory, options) for scenario in reversed(group)}
+            runs = {scenario.number: in_background(run, scenario, directory, options, places) for scenario in reversed(group)}
             results |= {number: future.result() for number, future in runs.items()}
     passed = [figures for figures in results.values() if figures]
     if options.json:

@@ -79,9 +79,12 @@ def silence_next_node(testbed):
 
 
 def kill_leader(testbed):
+    """Waits for the next leader, and returns the killed node."""
     leader = wait_for(testbed.cluster.leader, "a leader")
-    next(node for node in testbed.cluster.nodes if node.address == leader).stop(signal.SIGKILL)
+    killed = next(node for node in testbed.cluster.nodes if node.address == leader)
+    killed.stop(signal.SIGKILL)
     wait_for(testbed.cluster.leader, "another leader")
+    return killed
 
 
 def expect_early_loss(lease):

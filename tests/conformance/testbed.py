@@ -80,11 +80,11 @@ class Rival:
 
 
 class Testbed:
-    """The processes of one scenario. They end with `stack`."""
+    """The processes of one scenario. They end with `stack`. `has_shards` says whether the library supports shards."""
 
-    def __init__(self, stack, directory, binary, command, **cluster):
+    def __init__(self, stack, directory, binary, command, has_shards=True, **cluster):
         directory.mkdir()
-        self.stack, self.directory, self.binary, self.command = stack, directory, binary, command
+        self.stack, self.directory, self.binary, self.command, self.has_shards = stack, directory, binary, command, has_shards
         self.cluster, self.drivers, self.leases = self.start_cluster("cluster", **cluster), [], []
         self.rival, self.groups, self.driver_numbers = Rival(self.cluster, self.leases), [], itertools.count()
 
@@ -95,7 +95,7 @@ class Testbed:
         """`variables` are named without LEASEHOLD_. The driver has not connected yet."""
         variables.setdefault("ENDPOINTS", ",".join(relay.address for relay in self.cluster.relays))
         if self.cluster.store:
-            variables["STORE"] = self.cluster.store
+            variables.setdefault("STORE", self.cluster.store)
         name = f"driver-{next(self.driver_numbers)}"
         driver = Driver(self.stack, self.directory, name, command or self.command, variables, self.leases)
         self.drivers.append(driver)

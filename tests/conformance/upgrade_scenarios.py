@@ -3,6 +3,7 @@
 import base64
 import re
 
+import testkit
 from cluster import BEARER_TOKEN, replace_file, wait_for
 from driver import HOUR, TTL, expect
 from group import Group
@@ -71,9 +72,12 @@ def start_with_bearer(testbed):
 @scenario(52, size=3, is_secure=True, has_store=True)
 def the_application_does_not_notice_the_rotation_of_its_bearer_token(testbed):
     cluster, (driver, file) = testbed.cluster, start_with_bearer(testbed)
-    group = Group(testbed, "service/orders", 2, ttl=TTL, work="count")
-    lease, worker = driver.acquire("service/held"), group.start(driver, "a")
-    group.wait_for_shares({worker: 2})
+    lease = driver.acquire("service/held")
+    lease.increments_to(1)
+    if testbed.has_shards:
+        group = Group(testbed, "service/orders", 2, ttl=TTL, work="count")
+        worker = group.start(driver, "a")
+        group.wait_for_shares({worker: 2})
     # The waiter's calls are long, so they still have the old token when it is removed.
     held, request = wait_behind_rival(testbed, driver, "service/busy", HOUR)
     behind = testbed.rival.enqueue("service/busy")
@@ -85,6 +89,7 @@ def the_application_does_not_notice_the_rotation_of_its_bearer_token(testbed):
     testbed.stays_held(TTL // 2, lease)
     testbed.reset()
     testbed.stays_held(TTL, lease)
+    lease.increments_to(2)
 
     # The leader, which clients prefer, drops the old token before it lists the new one.
     late = cluster.nodes[0].address
@@ -93,16 +98,19 @@ def the_application_does_not_notice_the_rotation_of_its_bearer_token(testbed):
     replace_file(file, NEXT_TOKEN)
     cluster.accept_bearers(refusing=BEARER_TOKEN, servers=[late])
     cluster.accept_bearers(NEXT_TOKEN, refusing=BEARER_TOKEN, servers=others)
+    lease.increments_to(3)
     testbed.stays_held(TTL, lease)
     cluster.accept_bearers(NEXT_TOKEN)
+    lease.increments_to(4)
 
     expect(not request.answer, f"the waiter has ended with {request.answer}")
     testbed.wait_for_queue("service/busy", "connected", "rival")
     cluster.release(held)
     driver.wait_for_leader(request.lease().token, "")
     expect(not behind.done(), "the rival has overtaken the waiter")
-    group.wait_for_shares({worker: 1, group.start(driver, "b"): 1})
-    group.expect_starts(3)
+    if testbed.has_shards:
+        group.wait_for_shares({worker: 1, group.start(driver, "b"): 1})
+        group.expect_starts(3)
     expect(not (driver.notices or driver.outages or driver.failures), "the application has got a stop notice, or an observer's error")
 
 
@@ -129,6 +137,35 @@ def without_a_valid_token_a_waiter_and_an_observer_fail_and_a_holder_keeps_tryin
     wait_for(lambda: (long.check() or 0) > ttl * 0.7, "a renewal with the new token")
     testbed.stays_held(0, long)
     expect(BEARER_TOKEN not in driver.process.output(), "the log contains the bearer token")
+
+
+@scenario(66, is_secure=True, needs_certificate=True)
+def a_new_certificate_is_used_and_bad_files_cost_no_lease(testbed):
+    certs, other_certs = testbed.cluster.certs, testbed.directory / "other_certs"
+    testkit.run(testbed.binary, "certs", other_certs, "--client", "worker")
+    files = {"CERT": testbed.directory / "client.pem", "KEY": testbed.directory / "client.key"}
+
+    def install(source):
+        for file in files.values():
+            replace_file(file, source.with_suffix(file.suffix).read_text())
+
+    install(certs / "worker")
+    driver = testbed.start_driver(CA=certs / "ca.pem", **files)
+    lease = driver.acquire("allowed/a")
+    driver.start_acquire("operators-only").fails("NOT_ALLOWED")
+
+    replace_file(files["KEY"], "damaged")
+    testbed.stays_held(TTL // 2, lease)
+    testbed.reset()
+    testbed.stays_held(TTL, lease)
+    install(other_certs / "worker")
+    testbed.stays_held(TTL * 1.5, lease)
+    install(certs / "operator")
+    # An open connection may keep its certificate.
+    testbed.stays_held(TTL * 2 // 3, lease)
+    testbed.reset()
+    wait_for(lambda: "token" in driver.start_acquire("operators-only").wait(), "a grant to the new principal")
+    testbed.stays_held(TTL, lease)
 
 
 @scenario(54)

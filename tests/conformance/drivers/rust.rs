@@ -5,7 +5,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use leasehold_client::{
-    AcquireBuilder, Client, ClientConfig, Error, LeaseGuard, LeaseSet, Shard, StoreClient,
+    AcquireBuilder, Client, ClientConfig, Error, FencedStore, LeaseGuard, LeaseSet, Shard,
+    StoreClient,
 };
 use leasehold_clock::{Clock, MachineClock, Reading};
 use parking_lot::Mutex;
@@ -35,6 +36,7 @@ struct Claim {
 struct Driver {
     client: Client,
     clock: Arc<SuspendedClock>,
+    store: Option<StoreClient>,
 }
 
 impl Driver {
@@ -61,6 +63,10 @@ impl Driver {
             "check" => {
                 guard().check().map_err(Error::Lost)?;
                 return Ok(json!({"remaining": self.remaining(guard())}));
+            }
+            "increment" => {
+                let store = self.store.as_ref().expect("LEASEHOLD_STORE is set");
+                return Ok(json!({"value": increment(&store.fenced(guard())).await?}));
             }
             "stats" => {
                 let stats = self.client.stats();
@@ -127,8 +133,7 @@ impl Driver {
                 _ => builder,
             };
         }
-        let store = (request["work"] == "count").then(StoreClient::from_env).transpose()?;
-        let work = |shard| work(shard, request.clone(), store.clone());
+        let work = |shard| work(shard, request.clone(), self.store.clone());
         builder.run(work, claim.cancel.notified()).await
     }
 
@@ -197,16 +202,20 @@ async fn count(shard: &Shard, store: &StoreClient, emit: impl Fn(Value)) -> Resu
     let data = store.fenced(shard);
     loop {
         let is_last = shard.should_stop();
-        let before: u64 = data.get("counter").await?.map_or(0, |entry| {
-            String::from_utf8_lossy(&entry.value).parse().expect("only drivers write the counter")
-        });
-        data.put("counter", (before + 1).to_string()).await?;
-        emit(json!({"event": "counted", "value": before + 1, "last": is_last}));
+        emit(json!({"event": "counted", "value": increment(&data).await?, "last": is_last}));
         if is_last {
             return Ok(());
         }
         let _ = tokio::time::timeout(Duration::from_millis(500), shard.notice()).await;
     }
+}
+
+async fn increment(data: &FencedStore) -> Result<u64, Error> {
+    let before: u64 = data.get("counter").await?.map_or(0, |entry| {
+        String::from_utf8_lossy(&entry.value).parse().expect("only drivers write the counter")
+    });
+    data.put("counter", (before + 1).to_string()).await?;
+    Ok(before + 1)
 }
 
 fn number(field: &Value) -> u32 {
@@ -247,7 +256,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let client = ClientConfig::from_env()
         .and_then(|config| Client::new(ClientConfig { clock: clock.clone(), ..config }))
         .inspect_err(|error| eprintln!("{error}"))?;
-    let driver = Arc::new(Driver { client, clock });
+    let store = std::env::var_os("LEASEHOLD_STORE").map(|_| StoreClient::from_env()).transpose()?;
+    let driver = Arc::new(Driver { client, clock, store });
     let mut claims = HashMap::<Option<u64>, Arc<Claim>>::new();
     let mut lines = BufReader::new(tokio::io::stdin()).lines();
     while let Some(line) = lines.next_line().await? {

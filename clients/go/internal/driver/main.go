@@ -3,6 +3,7 @@ package main
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -37,6 +38,8 @@ var (
 	leases  sync.Map // *leasehold.Lease by the id of its acquire
 	writing sync.Mutex
 )
+
+var openStore = sync.OnceValues(func() (*leasehold.Store, error) { return leasehold.NewStore(leasehold.Config{}) })
 
 func main() {
 	var err error
@@ -160,6 +163,9 @@ func useLease(r request) {
 		answer(r, object{"remaining": lease.Remaining().Milliseconds()}, err)
 	case "should_stop":
 		answer(r, object{"should_stop": lease.Context().Err() != nil}, nil)
+	case "increment":
+		value, err := increment(ctx, lease)
+		answer(r, object{"value": value}, err)
 	case "release":
 		answer(r, object{}, lease.Release(ctx))
 	case "abandon":
@@ -169,6 +175,24 @@ func useLease(r request) {
 	default:
 		log.Fatalf("unknown op %q", r.Op)
 	}
+}
+
+func increment(ctx context.Context, lease *leasehold.Lease) (int, error) {
+	store, err := openStore()
+	if err != nil {
+		log.Fatal(err)
+	}
+	data := store.Fenced(lease)
+	entry, err := data.Get(ctx, "counter")
+	if err != nil {
+		return 0, err
+	}
+	value, err := strconv.Atoi(cmp.Or(string(entry.Value), "0"))
+	if err != nil {
+		return 0, err
+	}
+	_, err = data.Put(ctx, "counter", []byte(strconv.Itoa(value+1)))
+	return value + 1, err
 }
 
 func observe(r request) {

@@ -1,18 +1,14 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"log"
 	"strconv"
-	"sync"
 	"time"
 
 	leasehold "example.com/leasehold/clients/go"
 )
-
-var openStore = sync.OnceValues(func() (*leasehold.Store, error) { return leasehold.NewStore(leasehold.Config{}) })
 
 func runShards(ctx context.Context, r request) {
 	o := r.options()
@@ -45,25 +41,13 @@ func (r request) work(ctx context.Context, shard *leasehold.Shard) error {
 }
 
 func (r request) count(ctx context.Context, shard *leasehold.Shard) error {
-	store, err := openStore()
-	if err != nil {
-		log.Fatal(err)
-	}
-	data, saving := store.Fenced(shard.Lease), context.WithoutCancel(ctx)
 	for {
 		isLast := ctx.Err() != nil
-		entry, err := data.Get(saving, "counter")
+		value, err := increment(context.WithoutCancel(ctx), shard.Lease)
 		if err != nil {
 			return err
 		}
-		value, err := strconv.Atoi(cmp.Or(string(entry.Value), "0"))
-		if err != nil {
-			return err
-		}
-		if _, err := data.Put(saving, "counter", []byte(strconv.Itoa(value+1))); err != nil {
-			return err
-		}
-		if r.emit(shard, object{"event": "counted", "value": value + 1, "last": isLast}); isLast {
+		if r.emit(shard, object{"event": "counted", "value": value, "last": isLast}); isLast {
 			return nil
 		}
 		select {

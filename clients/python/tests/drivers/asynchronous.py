@@ -3,7 +3,7 @@
 import asyncio
 import json
 import sys
-from functools import partial
+from functools import cache, partial
 
 from leasehold_client import AsyncClient, AsyncLease, AsyncLeaseSet, AsyncShard, AsyncStore, Error, _native
 
@@ -22,8 +22,17 @@ from protocol import (
     working,
 )
 
+open_store = cache(AsyncStore)
 
-async def work(request: Message, store: AsyncStore | None, shard: AsyncShard) -> None:
+
+async def increment(lease: AsyncLease) -> int:
+    data = open_store().fenced(lease)
+    value = int(await data.get("counter") or 0) + 1
+    await data.put("counter", str(value))
+    return value
+
+
+async def work(request: Message, shard: AsyncShard) -> None:
     with working(request, shard) as report:
         match request["work"]:
             case "hold":
@@ -35,13 +44,10 @@ async def work(request: Message, store: AsyncStore | None, shard: AsyncShard) ->
             case "fail":
                 raise RuntimeError("the work fails on purpose")
             case "count":
-                assert store
-                data, last = store.fenced(shard.lease), False
+                last = False
                 while not last:
                     last = shard.should_stop()
-                    value = int(await data.get("counter") or 0) + 1
-                    await data.put("counter", str(value))
-                    report("counted", value=value, last=last)
+                    report("counted", value=await increment(shard.lease), last=last)
                     await shard.wait_notice(0.5)
 
 
@@ -86,10 +92,11 @@ async def main() -> None:
                 case "check":
                     leases[of].check()
                     answer |= describe(leases[of])
+                case "increment":
+                    answer["value"] = await increment(leases[of])
                 case "shards":
                     stops[of] = asyncio.Event()
-                    run = partial(work, request, AsyncStore() if request["work"] == "count" else None)
-                    await client.run_shards(work=run, stop=stops[of], **shards_options(request))
+                    await client.run_shards(work=partial(work, request), stop=stops[of], **shards_options(request))
                 case "cancel" if of in stops:
                     stops[of].set()
                 case "cancel":

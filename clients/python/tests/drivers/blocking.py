@@ -4,7 +4,7 @@
 import json
 import sys
 import threading
-from functools import partial
+from functools import cache, partial
 from typing import Any
 
 import gevent
@@ -27,8 +27,17 @@ from protocol import (
     working,
 )
 
+open_store = cache(Store)
 
-def work(request: Message, store: Store | None, shard: Shard) -> None:
+
+def increment(lease: Lease) -> int:
+    data = open_store().fenced(lease)
+    value = int(data.get("counter") or 0) + 1
+    data.put("counter", str(value))
+    return value
+
+
+def work(request: Message, shard: Shard) -> None:
     with working(request, shard) as report:
         match request["work"]:
             case "hold":
@@ -40,13 +49,10 @@ def work(request: Message, store: Store | None, shard: Shard) -> None:
             case "fail":
                 raise RuntimeError("the work fails on purpose")
             case "count":
-                assert store
-                data, last = store.fenced(shard.lease), False
+                last = False
                 while not last:
                     last = shard.should_stop()
-                    value = int(data.get("counter") or 0) + 1
-                    data.put("counter", str(value))
-                    report("counted", value=value, last=last)
+                    report("counted", value=increment(shard.lease), last=last)
                     shard.wait_notice(0.5)
 
 
@@ -91,10 +97,11 @@ def main() -> None:
                 case "check":
                     leases[of].check()
                     answer |= describe(leases[of])
+                case "increment":
+                    answer["value"] = increment(leases[of])
                 case "shards":
                     stops[of] = threading.Event()
-                    run = partial(work, request, Store() if request["work"] == "count" else None)
-                    client.run_shards(work=run, stop=stops[of], **shards_options(request))
+                    client.run_shards(work=partial(work, request), stop=stops[of], **shards_options(request))
                 case "cancel" if of in stops:
                     stops[of].set()
                 case "cancel":
