@@ -1,0 +1,342 @@
+package leasehold.client;
+
+import static java.lang.Math.min;
+
+import java.lang.System.Logger.Level;
+import java.util.Map;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.atomic.AtomicBoolean;
+import leasehold.client.Canceller.Cancellation;
+import leasehold.client.Failure.Kind;
+
+/**
+ * The state machine of a granted claim: valid, then perhaps with a stop notice, then lost or ended.
+ * No transition is undone. Each query reads the clock, so it is correct even after a pause.
+ */
+final class Claim {
+  /** How a lease ends. */
+  enum Ending {
+    LOSS,
+    ABANDON,
+    RELEASE
+  }
+
+  final String resource;
+  final String requestId;
+  final String fencedAs;
+  final String clusterId;
+  final long token;
+  final int slot;
+  final Options options;
+  final long ttl;
+  final long noticePeriod;
+
+  // These futures complete under the lock, so their dependents must be asynchronous.
+
+  /** Completes when the work must stop. The value says whether the application has ended it. */
+  final CompletableFuture<Boolean> stopped = new CompletableFuture<>();
+
+  /** Completes at a loss, but not if the application has ended the lease. */
+  final CompletableFuture<Failure> lost = new CompletableFuture<>();
+
+  private final ClientContext context;
+
+  /** Whether a lease of the same acquire has had a stop notice, or was lost. */
+  private final AtomicBoolean isInterrupted;
+
+  private long validUntil;
+  private long renewUntil = Clock.NEVER;
+  private String proof = "";
+  private boolean isRevoked;
+
+  /** Whether the application has received the lease. */
+  private boolean isInUse;
+
+  private String notice;
+  private Failure loss;
+  private boolean isLossRecorded;
+  private Cancellation cancellation;
+  private boolean isEndedByApplication;
+
+  /** The causes of a loss: what has happened since the last confirmed renewal was sent. */
+  private final Causes failures = new Causes();
+
+  private long pausedBefore;
+  private String causesAtEnd;
+
+  Claim(
+      ClientContext context,
+      String resource,
+      String requestId,
+      Options options,
+      Outcome granted,
+      AtomicBoolean isInterrupted) {
+    Json lease = granted.response().message("lease");
+    this.context = context;
+    this.resource = resource;
+    this.requestId = requestId;
+    this.options = options;
+    this.isInterrupted = isInterrupted;
+    fencedAs = lease.has("fencedAs") ? lease.text("fencedAs") : resource;
+    clusterId = granted.response().text("clusterId");
+    token = lease.number("token");
+    slot = (int) lease.number("slot");
+    ttl = lease.duration("ttl");
+    noticePeriod = min(options.notice() == 0 ? ttl / 10 : options.notice(), ttl / 3);
+    extend(granted.sent(), lease);
+  }
+
+  /**
+   * Applies a response, and returns whether it extends the lease.
+   *
+   * <p>The cluster applied the request after it was sent, so the lease lasts {@code validFor} from
+   * then. The clocks of the leader and the client may each be wrong by 0.1 %, and the cluster's
+   * rounding can add 2 ms.
+   */
+  synchronized boolean extend(long sent, Json lease) {
+    if (lease.flag("isRevoked")) {
+      isRevoked = true;
+      renewUntil = 0;
+    }
+    long margin = 2 * Clock.MILLISECOND + Clock.RESOLUTION;
+    long until = sent + lease.duration("validFor") / 1001 * 999 - margin;
+    if (until <= validUntil) {
+      return false;
+    }
+    validUntil = until;
+    proof = lease.has("proof") ? lease.text("proof") : proof;
+    return true;
+  }
+
+  /** Applies the lease in a renewal's result, unless the lease is lost. See {@link #extend}. */
+  synchronized boolean confirm(long sent, long pausedBeforeSending, Json lease, long now) {
+    if (remaining(now) == 0) {
+      return false;
+    } else if (lease.number("token") != token) {
+      // The cluster had forgotten the request id, and a late Acquire has made a new claim with it.
+      finish("another claim has replaced it", Ending.LOSS);
+      return false;
+    }
+    boolean isExtended = extend(sent, lease);
+    if (isExtended) {
+      startCauses(pausedBeforeSending);
+    }
+    if (isRevoked && !isInUse) {
+      // The acquire still waits for another resource. It starts over when it finds this loss.
+      finish("an operator has revoked it", Ending.LOSS);
+    }
+    remaining(now);
+    return isExtended;
+  }
+
+  synchronized void startCauses(long pausedSoFar) {
+    failures.clear();
+    pausedBefore = pausedSoFar;
+  }
+
+  synchronized void recordFailedRenewal(Endpoint endpoint, Failure failure) {
+    if (loss != null) {
+      return;
+    } else if (isInUse) {
+      context.failedRenewals.incrementAndGet();
+    }
+    if (failure.is("ENDED")) {
+      loseToCluster(failure.metadata());
+    } else {
+      failures.add(endpoint, failure);
+    }
+  }
+
+  /** Gives the lease to the application, and starts maxHold. Returns false after a stop notice. */
+  synchronized boolean handOver() {
+    long now = Clock.now();
+    remaining(now);
+    isInUse = !stopped.isDone();
+    if (isInUse && options.maxHold() > 0) {
+      renewUntil = now + options.maxHold();
+    }
+    return isInUse;
+  }
+
+  /** Ends a lease that the application has never received. */
+  synchronized Cancellation discard() {
+    isInUse = false;
+    end(Ending.RELEASE);
+    return cancellation;
+  }
+
+  /** Ends the lease for the application. Returns null if the lease had ended in another way. */
+  synchronized Cancellation end(Ending how) {
+    if (update(Clock.now())) {
+      isEndedByApplication = true;
+      causesAtEnd = causes();
+      finish("this process has ended it", how);
+    }
+    return isEndedByApplication ? cancellation : null;
+  }
+
+  synchronized void close() {
+    if (update(Clock.now())) {
+      finish("the client was closed", Ending.ABANDON);
+    }
+  }
+
+  /** The argument is the metadata of the refusal ENDED. */
+  synchronized void loseToCluster(Map<String, String> ended) {
+    if (update(Clock.now())) {
+      String why = ended.getOrDefault("why", "unknown");
+      finish("the cluster has ended it (" + why + ")" + causes(), Ending.LOSS);
+    }
+  }
+
+  /** The claim stays until it is ended or runs out, because other threads may still work. */
+  synchronized void loseToStore(Failure refusal) {
+    update(Clock.now());
+    invalidate(refusal, "the store has refused its token: " + refusal.message(), Ending.LOSS);
+  }
+
+  /** Records and returns the loss that the response to a release has shown. */
+  synchronized Failure loseAtRelease() {
+    String why = "the cluster had ended it before the release" + causesAtEnd;
+    recordLoss(why);
+    return lostBecause(why);
+  }
+
+  /** Records and returns a loss if a stop notice has interrupted the work, and otherwise null. */
+  synchronized Failure noticeAsLoss() {
+    if (notice == null) {
+      return null;
+    }
+    recordLoss(notice);
+    return lostBecause(notice);
+  }
+
+  /** Returns how long the lease is still valid, or 0. */
+  synchronized long remaining(long now) {
+    return update(now) && loss == null ? validUntil - now : 0;
+  }
+
+  /** Returns null while the lease is valid. */
+  synchronized Failure loss() {
+    update(Clock.now());
+    return loss;
+  }
+
+  /** Triggers what is due. Returns the instant of the next transition, or NEVER after the last. */
+  synchronized long nextTransition(long now) {
+    if (!update(now)) {
+      return Clock.NEVER;
+    }
+    return stopped.isDone() ? validUntil : min(validUntil - noticePeriod, renewUntil);
+  }
+
+  synchronized boolean isRenewable(long now) {
+    return now < renewUntil;
+  }
+
+  synchronized long validUntil() {
+    return validUntil;
+  }
+
+  synchronized boolean isRevoked() {
+    return isRevoked;
+  }
+
+  synchronized boolean isInUse() {
+    return isInUse;
+  }
+
+  synchronized boolean isEndedByApplication() {
+    return isEndedByApplication;
+  }
+
+  /** Returns base64, or "" if the cluster issues no proofs. */
+  synchronized String proof() {
+    return proof;
+  }
+
+  /** Hides the request id, because any client that knows it can end the lease. */
+  @Override
+  public String toString() {
+    return fencedAs + " with token " + Long.toUnsignedString(token);
+  }
+
+  /** Triggers the stop notice or the expiry. Returns whether the client still keeps the claim. */
+  private boolean update(long now) {
+    if (cancellation != null) {
+      return false;
+    } else if (now >= validUntil) {
+      finish(whyNotRenewed(now), Ending.LOSS);
+      return false;
+    } else if (!stopped.isDone() && (now >= validUntil - noticePeriod || now >= renewUntil)) {
+      notice = whyNotRenewed(now);
+      isInterrupted.set(true);
+      if (isInUse) {
+        Log.write(Level.WARNING, "stop notice: " + notice + " " + attributes());
+      }
+      stopped.complete(false);
+    }
+    return true;
+  }
+
+  /** Invalidates the lease, and only then tells the cluster. */
+  private void finish(String why, Ending how) {
+    invalidate(lostBecause(why), why, how);
+    boolean isReleased = how == Ending.RELEASE;
+    boolean workStopped = !isInUse || isReleased && options.holdAtLeast() == 0;
+    boolean isAbandoned = isInUse && (!isReleased || isInterrupted.get());
+    cancellation = context.canceller.cancel(resource, requestId, workStopped, isAbandoned);
+  }
+
+  /** The first cause wins. */
+  private void invalidate(Failure cause, String why, Ending how) {
+    if (loss != null) {
+      return;
+    } else if (how == Ending.LOSS) {
+      isInterrupted.set(true);
+      recordLoss(why);
+    }
+    loss = cause;
+    renewUntil = 0;
+    stopped.complete(isEndedByApplication);
+    if (!isEndedByApplication) {
+      lost.complete(cause);
+    }
+  }
+
+  private void recordLoss(String why) {
+    if (isInUse && !isLossRecorded) {
+      isLossRecorded = true;
+      context.losses.incrementAndGet();
+      Log.write(Level.ERROR, "lease lost: " + why + " " + attributes());
+    }
+  }
+
+  private String whyNotRenewed(long now) {
+    if (isRevoked) {
+      return "an operator has revoked it" + causes();
+    } else if (now >= renewUntil) {
+      return "its maxHold of " + Clock.format(options.maxHold()) + " has passed" + causes();
+    }
+    return "no renewal was confirmed in time" + causes();
+  }
+
+  private String causes() {
+    var text = new StringBuilder();
+    long paused = context.pauses.total() - pausedBefore;
+    // A pause that is short in relation to the ttl would only distract from the real cause.
+    if (paused >= ttl / 10) {
+      text.append("; this process was paused for ").append(Clock.format(paused));
+    }
+    return text.append(failures).toString();
+  }
+
+  private Failure lostBecause(String why) {
+    String message = "the lease on " + this + " is over: " + why;
+    return Failure.notApplied(Kind.REFUSAL, "LEASE_LOST", message);
+  }
+
+  private String attributes() {
+    return "resource=" + fencedAs + " token=" + Long.toUnsignedString(token);
+  }
+}

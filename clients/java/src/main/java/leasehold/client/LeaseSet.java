@@ -1,0 +1,99 @@
+package leasehold.client;
+
+import java.util.List;
+import java.util.NoSuchElementException;
+import java.util.concurrent.atomic.AtomicBoolean;
+import leasehold.client.Claim.Ending;
+
+/** The leases of {@link LeaseRequest#acquireAll}. It is thread-safe. */
+public final class LeaseSet implements AutoCloseable {
+  private final List<Lease> leases;
+  private final long timeout;
+
+  LeaseSet(List<Lease> leases, long timeout) {
+    this.leases = leases;
+    this.timeout = timeout;
+  }
+
+  /** Returns the leases, in byte order of their resources. */
+  public List<Lease> leases() {
+    return leases;
+  }
+
+  /**
+   * Returns the lease on a resource.
+   *
+   * @throws NoSuchElementException if the set has none
+   */
+  public Lease get(String resource) {
+    return leases.stream()
+        .filter(lease -> lease.resource().equals(resource))
+        .findAny()
+        .orElseThrow(() -> new NoSuchElementException(resource + " is not in " + leases));
+  }
+
+  /** Calls {@link Lease#check} for each lease. */
+  public void check() {
+    leases.forEach(Lease::check);
+  }
+
+  /** Returns whether {@link Lease#shouldStop} is true for any lease. */
+  public boolean shouldStop() {
+    return leases.stream().anyMatch(Lease::shouldStop);
+  }
+
+  /** Like {@link Lease#onNotice}, for the first lease whose work must stop. */
+  public void onNotice(Runnable listener) {
+    var isCalled = new AtomicBoolean();
+    for (Lease lease : leases) {
+      lease.onNotice(
+          () -> {
+            if (!isCalled.getAndSet(true)) {
+              listener.run();
+            }
+          });
+    }
+  }
+
+  /**
+   * Calls {@link Lease#release} for all leases, even if one fails. If one lease has had a stop
+   * notice or was lost, the history says "abandoned" for all.
+   */
+  public void release() {
+    end(Ending.RELEASE, true);
+  }
+
+  /** Calls {@link Lease#abandon} for all leases, even if one fails. */
+  public void abandon() {
+    end(Ending.ABANDON, true);
+  }
+
+  /** Like {@link Lease#close}, for all leases. */
+  @Override
+  public void close() {
+    if (leases.stream().noneMatch(lease -> lease.claim.isEndedByApplication())
+        || !leases.stream().allMatch(lease -> lease.claim.loss() != null)) {
+      end(Ending.ABANDON, false);
+    }
+  }
+
+  /** The leases end concurrently, so that they share one timeout. A loss is thrown first. */
+  private void end(Ending how, boolean reportsOutage) {
+    long deadline = System.nanoTime() + timeout;
+    shouldStop(); // Reads the clock, because a notice of any lease counts for all.
+    leases.forEach(lease -> lease.claim.end(how));
+    LeaseholdException first = null;
+    for (Lease lease : leases) {
+      try {
+        lease.end(how, deadline - System.nanoTime());
+      } catch (LeaseLostException e) {
+        first = first instanceof LeaseLostException ? first : e;
+      } catch (LeaseholdException e) {
+        first = first == null && reportsOutage ? e : first;
+      }
+    }
+    if (first != null) {
+      throw first;
+    }
+  }
+}

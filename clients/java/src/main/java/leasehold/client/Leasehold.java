@@ -1,0 +1,198 @@
+package leasehold.client;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.io.IOException;
+import java.net.InetAddress;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.Arrays;
+import java.util.Collection;
+import java.util.Comparator;
+import java.util.List;
+import java.util.Optional;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.atomic.AtomicLong;
+import java.util.concurrent.atomic.AtomicReference;
+import leasehold.client.Failure.Kind;
+
+/**
+ * A client that acquires leases from one cluster, and renews them in the background. It is
+ * thread-safe. Use one for the whole process: it holds thousands of leases with a few threads.
+ *
+ * <pre>{@code
+ * try (Leasehold client = Leasehold.fromEnv()) {
+ *   client.request("jobs/report").waitUpTo(Duration.ofMinutes(10)).run(lease -> save(lease.token()));
+ * }
+ * }</pre>
+ */
+public final class Leasehold implements AutoCloseable {
+  /** The order of all libraries. {@link String#compareTo} differs for some characters. */
+  private static final Comparator<String> BYTE_ORDER =
+      Comparator.comparing(name -> name.getBytes(UTF_8), Arrays::compareUnsigned);
+
+  private final ClientContext context;
+  private final Renewer renewer;
+  private final String holder;
+  private final Set<Acquisition> acquisitions = ConcurrentHashMap.newKeySet();
+  private final AtomicLong grants = new AtomicLong();
+  private final AtomicReference<Duration> waitTime = new AtomicReference<>(Duration.ZERO);
+
+  /**
+   * Checks the settings, and reads the files that they name. The client connects at its first use.
+   *
+   * @throws IllegalArgumentException if a setting is invalid
+   */
+  public Leasehold(ClientConfig config) {
+    context = new ClientContext(config);
+    renewer = new Renewer(context);
+    holder = config.holder == null ? defaultHolder() : config.holder;
+  }
+
+  /** Creates a client with {@link ClientConfig#fromEnv()}. */
+  public static Leasehold fromEnv() {
+    return new Leasehold(ClientConfig.fromEnv());
+  }
+
+  /** Begins a request for a resource, whose name has 1 to 256 bytes, such as "jobs/report". */
+  public LeaseRequest request(String resource) {
+    return request(List.of(resource));
+  }
+
+  /** Begins a request for {@link LeaseRequest#acquireAll}. A repeated name counts once. */
+  public LeaseRequest request(Collection<String> resources) {
+    if (resources.isEmpty()) {
+      throw Checks.invalid("the number of resources", 0, "at least 1");
+    }
+    var sorted = resources.stream().map(Checks::resource).distinct().sorted(BYTE_ORDER).toList();
+    return new LeaseRequest(sorted, options -> acquire(sorted, options));
+  }
+
+  /**
+   * Returns the holders of a resource, oldest first, and at most 101. For a slot, such as
+   * "orders#7", it returns only that holder. The read is linearizable, and needs the permission
+   * {@code inspect}.
+   *
+   * @throws UnavailableException without a definite response
+   */
+  public List<Holder> get(String resource) {
+    Json state =
+        read("Get", new Json().set("resource", Checks.resource(resource))).message("state");
+    var leases = state.messages("otherLeases");
+    if (state.has("lease")) {
+      leases.add(0, state.message("lease"));
+    }
+    return leases.stream().map(Results::holder).toList();
+  }
+
+  /**
+   * Returns the resources in use whose names start with the prefix, in byte order. It reads 1,000
+   * at a time, so a longer list is not a snapshot. It needs the permission {@code inspect}.
+   *
+   * @throws UnavailableException without a definite response
+   */
+  public List<ResourceStatus> list(String prefix) {
+    Checks.text("the prefix", prefix, 0, 256);
+    var resources = new ArrayList<ResourceStatus>();
+    String next = "";
+    do {
+      Json request = new Json().set("prefix", prefix).set("pageSize", 1_000);
+      Json page = read("List", request.set("pageToken", next));
+      page.messages("resources").forEach(state -> resources.add(Results.status(state)));
+      next = page.text("nextPageToken");
+    } while (!next.isEmpty());
+    return List.copyOf(resources);
+  }
+
+  /**
+   * Returns an observer of a resource or of a slot, such as "orders#7". It needs the permission
+   * {@code inspect}. Each observer uses a connection and a thread, until it is closed.
+   */
+  public Observer observe(String resource) {
+    return new Observer(context, Checks.resource(resource));
+  }
+
+  /** Returns the client's statistics. It sends nothing, and also works after {@link #close}. */
+  public Stats stats() {
+    long now = Clock.now();
+    var held =
+        renewer.claims().stream()
+            .filter(Claim::isInUse)
+            .mapToLong(claim -> claim.remaining(now))
+            .filter(left -> left > 0)
+            .summaryStatistics();
+    return new Results.StatsRecord(
+        (int) held.getCount(),
+        acquisitions.size(),
+        grants.get(),
+        context.losses.get(),
+        context.failedRenewals.get(),
+        waitTime.get(),
+        held.getCount() == 0 ? Optional.empty() : Optional.of(Duration.ofNanos(held.getMin())));
+  }
+
+  /**
+   * Abandons all leases, and makes all other calls fail with the reason {@code CLOSED}. It waits
+   * for the cluster's confirmation, but not for your work. So stop the work first.
+   *
+   * @throws UnavailableException without a confirmation; the claims then expire after their ttl
+   */
+  @Override
+  public synchronized void close() {
+    if (context.isClosed) {
+      return;
+    }
+    context.isClosed = true;
+    long deadline = System.nanoTime() + context.cluster.timeout;
+    acquisitions.forEach(it -> it.calls.abort());
+    renewer.claims().forEach(Claim::close);
+    acquisitions.forEach(it -> Threads.within(deadline - System.nanoTime(), it.ended).join());
+    Failure failure = Canceller.awaitAll(context.canceller.pending(), deadline - System.nanoTime());
+    context.cluster.transport.close();
+    Log.flush();
+    if (failure != null) {
+      String message = "some claims remain until they expire: " + failure.message();
+      throw Failure.unknown(Kind.FAULT, message).toException();
+    }
+  }
+
+  private LeaseSet acquire(List<String> resources, Options options) {
+    long began = System.nanoTime();
+    var acquisition = new Acquisition(context, renewer, holder, options);
+    acquisitions.add(acquisition);
+    try {
+      List<Claim> claims = acquisition.acquireAll(resources);
+      grants.addAndGet(claims.size());
+      var leases = claims.stream().map(claim -> new Lease(context, claim)).toList();
+      return new LeaseSet(leases, context.cluster.timeout);
+    } finally {
+      waitTime.updateAndGet(total -> total.plusNanos(System.nanoTime() - began));
+      acquisitions.remove(acquisition);
+      acquisition.ended.complete(true);
+    }
+  }
+
+  private Json read(String method, Json request) {
+    return context.read(method, request, context.cluster.timeout, Call::run).response();
+  }
+
+  private static String defaultHolder() {
+    Path linux = Path.of("/proc/sys/kernel/hostname");
+    String host;
+    try {
+      // getLocalHost makes a DNS lookup, which can take seconds.
+      host =
+          Files.exists(linux) ? Files.readString(linux) : InetAddress.getLocalHost().getHostName();
+    } catch (IOException e) {
+      host = "unknown"; // The name is only for display.
+    }
+    host = host.replaceAll("[^!-~]", "");
+    return host.substring(0, Math.min(host.length(), 60))
+        + "/"
+        + ProcessHandle.current().pid()
+        + "/java";
+  }
+}

@@ -1,0 +1,85 @@
+package leasehold.client;
+
+import java.util.List;
+import java.util.Objects;
+import java.util.Optional;
+import java.util.function.Supplier;
+
+/**
+ * A client of the Leasehold store: a key-value store that refuses stale fencing tokens. Each key
+ * belongs to a resource. It is thread-safe.
+ *
+ * <pre>{@code
+ * FencedStore data = store.fenced(lease);
+ * long count = data.get("count").map(entry -> Long.parseLong(entry.text())).orElse(0L);
+ * data.put("count", Long.toString(count + 1));
+ * }</pre>
+ */
+public final class Store implements AutoCloseable {
+  private final StoreCalls calls;
+  private final String clusterId;
+
+  /**
+   * Checks the settings, and reads the files that they name. The client connects at its first use.
+   *
+   * @throws IllegalArgumentException if a setting is invalid
+   */
+  public Store(ClientConfig config) {
+    calls = new StoreCalls(config);
+    clusterId = config.clusterId;
+  }
+
+  /** Creates a client with {@link ClientConfig#fromEnv()}. */
+  public static Store fromEnv() {
+    return new Store(ClientConfig.fromEnv());
+  }
+
+  /**
+   * Returns the handle for the keys of a lease. The client numbers the writes of a lease and sends
+   * one at a time, so a retry is never applied twice.
+   *
+   * <p>If the store refuses the token, the lease is lost. The resource stays reserved until you end
+   * the lease or its validity runs out, because other threads may still work.
+   */
+  public FencedStore fenced(Lease lease) {
+    return new FencedStore(calls, lease::grant, lease);
+  }
+
+  /**
+   * Returns the handle for a token from another process. Its writes have no sequence numbers, so
+   * the client retries a write only if it was definitely not applied.
+   */
+  public FencedStore fenced(Grant grant) {
+    Objects.requireNonNull(grant);
+    return new FencedStore(calls, () -> grant, null);
+  }
+
+  /**
+   * Reads a key without a lease. If a write depends on the value, use {@link FencedStore#get},
+   * because an earlier holder can still change the value after this read.
+   *
+   * @throws UnavailableException without a definite response
+   */
+  public Optional<Entry> get(String resource, String key) {
+    return calls.get(scope(resource), key);
+  }
+
+  /**
+   * Like {@link #get}, for the keys that start with the prefix, in byte order. It reads up to 1,000
+   * keys or 3 MiB at a time, so a longer list is not a snapshot.
+   */
+  public List<Entry> list(String resource, String prefix) {
+    return calls.list(scope(resource), prefix);
+  }
+
+  /** Makes all calls fail with the reason {@code CLOSED}. */
+  @Override
+  public void close() {
+    calls.stores.transport.close();
+  }
+
+  private Supplier<Json> scope(String resource) {
+    Checks.resource(resource);
+    return () -> new Json().set("resource", resource).set("clusterId", clusterId);
+  }
+}

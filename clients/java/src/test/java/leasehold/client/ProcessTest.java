@@ -1,0 +1,157 @@
+package leasehold.client;
+
+import static leasehold.client.Support.HOUR;
+import static leasehold.client.Support.TTL;
+import static leasehold.client.Support.assertFails;
+import static leasehold.client.Support.await;
+import static leasehold.client.Support.awaitRenewal;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import java.io.IOException;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.nio.file.StandardOpenOption;
+import java.time.Duration;
+import java.util.List;
+import java.util.concurrent.ForkJoinPool;
+import java.util.concurrent.Semaphore;
+import java.util.logging.Logger;
+import java.util.stream.IntStream;
+import leasehold.client.testing.LeaseholdExtension;
+import leasehold.client.testing.TestCluster;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.condition.EnabledOnOs;
+import org.junit.jupiter.api.condition.OS;
+import org.junit.jupiter.api.extension.ExtendWith;
+import org.junit.jupiter.api.io.TempDir;
+import org.junit.jupiter.api.parallel.Isolated;
+
+/** These tests use the state of the whole process. */
+@Isolated
+@ExtendWith(LeaseholdExtension.class)
+class ProcessTest {
+  @Test
+  void aBlockedCommonPoolAndABlockedLoggerStopNothing(Leasehold client, Store store)
+      throws Exception {
+    var blocked = new Semaphore(0);
+    int threads = ForkJoinPool.getCommonPoolParallelism();
+    assertTrue(threads > 1, "run with -XX:ActiveProcessorCount=4");
+    Logger logger = Logger.getLogger("leasehold.client");
+    try {
+      for (int i = 0; i < threads; i++) {
+        ForkJoinPool.commonPool().execute(blocked::acquireUninterruptibly);
+      }
+      logger.setFilter(
+          line -> {
+            blocked.acquireUninterruptibly();
+            return true;
+          });
+      client.request("logs").maxHold(Duration.ofMillis(1)).acquire();
+      await(() -> blocked.getQueueLength() == threads + 1);
+
+      Lease lease = client.request("a").ttl(TTL).acquire();
+      awaitRenewal(lease);
+      store.fenced(lease).put("key", "value");
+      try (Observer observer = client.observe("a")) {
+        assertEquals(lease.token(), observer.next().orElseThrow().token());
+      }
+      lease.release();
+    } finally {
+      logger.setFilter(null);
+      blocked.release(1_000);
+    }
+  }
+
+  @Test
+  void manyLeasesAreRenewedWithoutAThreadForEach(Leasehold client) throws Exception {
+    int before = Thread.getAllStackTraces().size();
+    List<String> names = IntStream.range(0, 1_500).mapToObj(number -> "many/" + number).toList();
+    LeaseSet set = client.request(names).ttl(Duration.ofSeconds(15)).acquireAll();
+    awaitRenewal(set.get("many/999"));
+
+    assertEquals(names.size(), client.stats().held());
+    assertEquals(names.size(), client.list("many/").size());
+    assertTrue(Thread.getAllStackTraces().size() - before < 100);
+  }
+
+  /** A file replaces /proc/uptime in a child process, because a test cannot suspend the machine. */
+  @Test
+  @EnabledOnOs(OS.LINUX)
+  void theBootClockEndsALease(TestCluster cluster, @TempDir Path directory) throws Exception {
+    Path uptime = Files.writeString(directory.resolve("uptime"), "1000.00 0.00\n");
+    String java = ProcessHandle.current().info().command().orElseThrow();
+    String script = "mount --bind \"$0\" /proc/uptime && exec \"$@\" \"$0\"";
+    String classes = System.getProperty("java.class.path");
+    Support.run(
+        cluster.environment(),
+        List.of(
+                "unshare",
+                "--map-root-user",
+                "--mount",
+                "sh",
+                "-c",
+                script,
+                uptime.toString(),
+                java,
+                "-classpath",
+                classes,
+                Suspended.class.getName())
+            .toArray(String[]::new));
+  }
+
+  @Test
+  void aPassingOutOfMemoryErrorStopsNeitherNoticesNorRenewals(TestCluster cluster)
+      throws Exception {
+    String java = ProcessHandle.current().info().command().orElseThrow();
+    String classes = System.getProperty("java.class.path");
+    Support.run(
+        cluster.environment(),
+        "timeout",
+        "60",
+        java,
+        "-Xmx32m",
+        "-XX:+UseSerialGC",
+        "-cp",
+        classes,
+        Starved.class.getName());
+  }
+
+  static final class Starved {
+    static Object[] garbage;
+
+    public static void main(String[] arguments) throws InterruptedException {
+      Leasehold client = Leasehold.fromEnv();
+      Lease lease = client.request("a").ttl(TTL).maxHold(TTL).acquire();
+      var notice = new Semaphore(0);
+      lease.onNotice(notice::release);
+      awaitRenewal(lease);
+      // The heap stays full for several ticks of the renewer.
+      for (long end = System.nanoTime() + 5 * Pauses.TICK; System.nanoTime() < end; ) {
+        fill();
+      }
+      garbage = null;
+      notice.acquire();
+      awaitRenewal(client.request("b").ttl(TTL).acquire());
+    }
+
+    private static void fill() {
+      try {
+        while (true) {
+          garbage = new Object[] {garbage};
+        }
+      } catch (OutOfMemoryError e) {
+        // Not even the smallest object fits now.
+      }
+    }
+  }
+
+  static final class Suspended {
+    public static void main(String[] arguments) throws IOException {
+      Lease lease = Leasehold.fromEnv().request("a").ttl(HOUR).acquire();
+      lease.check();
+      Files.writeString(Path.of(arguments[0]), "9000.00 0.00\n", StandardOpenOption.WRITE);
+      assertFails(LeaseLostException.class, "paused", lease::check);
+    }
+  }
+}
