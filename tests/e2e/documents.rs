@@ -13,7 +13,7 @@ fn files(directory: &Path, found: &mut Vec<PathBuf>) {
         let path = entry.unwrap().path();
         let name = path.file_name().unwrap().to_string_lossy().into_owned();
         match path.is_dir() {
-            true if name == "target" || name == ".git" => {}
+            true if ["target", ".git", "node_modules"].contains(&name.as_str()) => {}
             true => files(&path, found),
             false => found.push(path),
         }

@@ -1,0 +1,241 @@
+import { Causes } from "./causes.js";
+import { format, now, RESOLUTION } from "./clock.js";
+import type { Cancellation, Context } from "./context.js";
+import { LeaseLostError } from "./errors.js";
+import type { AcquireOptions } from "./options.js";
+import type { Answer, Endpoint } from "./transport.js";
+import { decodeDuration, decodeInteger, type Failure, type WireLease } from "./wire.js";
+
+export type Ending = "loss" | "abandon" | "release";
+export type AcquireResponse = { lease: WireLease; clusterId: string };
+
+/** What the leases of one acquire share. */
+export interface Group {
+  /** Whether a lease has had a stop notice, or was lost. */
+  isInterrupted: boolean;
+}
+
+/**
+ * The state machine of a granted claim: valid, then perhaps with a stop notice, then lost or ended. No transition is
+ * undone. Each query reads the clock, so it is correct even after a blocked event loop.
+ *
+ * Listeners and the logger can use the lease, so each transition calls them only after it has changed the state.
+ */
+export class Claim {
+  readonly fencedAs: string;
+  readonly clusterId: string;
+  readonly token: number;
+  readonly slot?: number;
+  readonly ttl: number;
+  readonly noticePeriod: number;
+  /** Aborts when the work must stop. */
+  readonly stop = new AbortController();
+  /** Aborts when the lease is lost or ended. */
+  readonly over = new AbortController();
+
+  validUntil = Number.NEGATIVE_INFINITY;
+  renewUntil = Number.POSITIVE_INFINITY;
+  /** In base64. */
+  proof = "";
+  isRevoked = false;
+  /** Whether the application has received the lease. */
+  isInUse = false;
+  isEndedByApplication = false;
+  loss?: LeaseLostError;
+  cancellation?: Cancellation;
+  onFinish = () => {};
+
+  #notice?: string;
+  #isLossRecorded = false;
+  // The causes of a loss: what has happened since the last confirmed renewal was sent.
+  readonly #failures = new Causes();
+  #pausedBefore = 0;
+  #causesAtEnd = "";
+
+  constructor(
+    readonly context: Context,
+    readonly resource: string,
+    readonly requestId: string,
+    readonly options: AcquireOptions,
+    readonly group: Group,
+    { sent, response: { lease, clusterId } }: Answer<AcquireResponse>,
+  ) {
+    this.fencedAs = lease.fencedAs ?? resource;
+    this.clusterId = clusterId;
+    this.token = decodeInteger("the token", lease.token);
+    this.slot = lease.slot;
+    this.ttl = decodeDuration(lease.ttl);
+    this.noticePeriod = Math.min(options.notice ?? this.ttl / 10, this.ttl / 3);
+    this.extend(sent, lease);
+  }
+
+  /**
+   * Applies a response, and returns whether it extends the lease.
+   *
+   * The cluster applied the request after it was sent, so the lease lasts `validFor` from then. The clocks of the leader
+   * and the client may each be wrong by 0.1 %, and the cluster's rounding can add 2 ms.
+   */
+  extend(sent: number, lease: WireLease): boolean {
+    if (lease.isRevoked) [this.isRevoked, this.renewUntil] = [true, Number.NEGATIVE_INFINITY];
+    const until = sent + (decodeDuration(lease.validFor) / 1001) * 999 - 2 - RESOLUTION;
+    if (!(until > this.validUntil)) return false;
+    this.validUntil = until;
+    this.proof = lease.proof ?? this.proof;
+    return true;
+  }
+
+  /** Applies the lease in a renewal's result, unless the lease is lost. See {@link extend}. */
+  confirm(sent: number, pausedBeforeSending: number, lease: WireLease | undefined, time: number): boolean {
+    if (this.remaining(time) === 0) return false;
+    if (lease?.token !== `${this.token}`) {
+      // The cluster had forgotten the request id, and a late Acquire has made a new claim with it.
+      this.#finish("another claim has replaced it", "loss");
+      return false;
+    }
+    const isExtended = this.extend(sent, lease);
+    if (isExtended) this.startCauses(pausedBeforeSending);
+    // The acquire still waits for another resource. It starts over when it finds this loss.
+    if (this.isRevoked && !this.isInUse) this.#finish("an operator has revoked it", "loss");
+    this.update(time);
+    return isExtended;
+  }
+
+  startCauses(pausedSoFar: number): void {
+    this.#failures.clear();
+    this.#pausedBefore = pausedSoFar;
+  }
+
+  recordFailedRenewal(endpoint: Endpoint, failure: Failure): void {
+    if (this.loss) return;
+    if (this.isInUse) this.context.counters.failedRenewals++;
+    if (failure.reason === "ENDED") this.loseToCluster(failure.metadata?.why);
+    else this.#failures.add(endpoint.address, failure);
+  }
+
+  /** Gives the lease to the application, and starts `maxHold`. Returns false after a stop notice. */
+  handOver(): boolean {
+    const time = now();
+    this.isInUse = this.update(time) && !this.#notice && !this.loss;
+    if (this.isInUse) this.renewUntil = time + (this.options.maxHold ?? Number.POSITIVE_INFINITY);
+    return this.isInUse;
+  }
+
+  /** Ends the lease for the application, unless it has ended in another way. */
+  end(how: Ending): void {
+    if (!this.update()) return;
+    this.isEndedByApplication = true;
+    this.#causesAtEnd = this.#causes();
+    this.#finish("this process has ended it", how);
+  }
+
+  close(): void {
+    if (this.update()) this.#finish("the client was closed", "abandon");
+  }
+
+  loseToCluster(why = "unknown"): void {
+    if (this.update()) this.#finish(`the cluster has ended it (${why})${this.#causes()}`, "loss");
+  }
+
+  /** The claim stays until it is ended or runs out, because other tasks may still work. */
+  loseToStore(refusal: LeaseLostError): void {
+    this.update();
+    if (this.loss) return;
+    this.#invalidate(refusal, "loss");
+    this.#announce(`the store has refused its token: ${refusal.message}`, "loss");
+  }
+
+  /** Records and returns the loss that the response to a release has shown. */
+  loseAtRelease(): LeaseLostError {
+    const why = `the cluster had ended it before the release${this.#causesAtEnd}`;
+    this.#recordLoss(why);
+    return this.#lostBecause(why);
+  }
+
+  /** Records and returns a loss if a stop notice has interrupted the work. */
+  noticeAsLoss(): LeaseLostError | undefined {
+    if (!this.#notice) return undefined;
+    this.#recordLoss(this.#notice);
+    return this.#lostBecause(this.#notice);
+  }
+
+  remaining(time = now()): number {
+    return this.update(time) && !this.loss ? this.validUntil - time : 0;
+  }
+
+  /** Returns the instant of the next stop notice or expiry. */
+  nextTransition(): number {
+    return this.#notice || this.loss ? this.validUntil : Math.min(this.validUntil - this.noticePeriod, this.renewUntil);
+  }
+
+  /** Triggers the stop notice or the expiry, if it is due. Returns whether the client still keeps the claim. */
+  update(time = now()): boolean {
+    if (this.cancellation) return false;
+    if (time >= this.validUntil) {
+      this.#finish(this.#whyNotRenewed(time), "loss");
+    } else if (time >= this.nextTransition()) {
+      this.#notice = this.#whyNotRenewed(time);
+      this.group.isInterrupted = true;
+      if (this.isInUse) this.context.settings.logger.warn(`stop notice: ${this.#notice} ${this.#attributes}`);
+      this.stop.abort(new LeaseLostError("STOP_NOTICE", `the work on ${this} must stop: ${this.#notice}`));
+    }
+    return !this.cancellation;
+  }
+
+  /** Hides the request id, because any client that knows it can end the lease. */
+  toString(): string {
+    return `${this.fencedAs} with token ${this.token}`;
+  }
+
+  get #attributes(): string {
+    return `resource=${this.fencedAs} token=${this.token}`;
+  }
+
+  /** Invalidates the lease, and only then tells the cluster. The first cause wins. */
+  #finish(why: string, how: Ending): void {
+    const wasValid = !this.loss;
+    if (wasValid) this.#invalidate(this.#lostBecause(why), how);
+    const workStopped = !this.isInUse || (how === "release" && !this.options.holdAtLeast);
+    const isAbandoned = this.isInUse && (how !== "release" || this.group.isInterrupted);
+    const request = { requestId: this.requestId, workStopped, isAbandoned };
+    this.cancellation = this.context.cancel(this.resource, request);
+    this.onFinish();
+    if (wasValid) this.#announce(why, how);
+  }
+
+  #invalidate(cause: LeaseLostError, how: Ending): void {
+    this.loss = cause;
+    this.renewUntil = Number.NEGATIVE_INFINITY;
+    this.group.isInterrupted ||= how === "loss";
+  }
+
+  #announce(why: string, how: Ending): void {
+    if (how === "loss") this.#recordLoss(why);
+    this.stop.abort(this.loss);
+    this.over.abort(this.loss);
+  }
+
+  #recordLoss(why: string): void {
+    if (!this.isInUse || this.#isLossRecorded) return;
+    this.#isLossRecorded = true;
+    this.context.counters.losses++;
+    this.context.settings.logger.error(`lease lost: ${why} ${this.#attributes}`);
+  }
+
+  #whyNotRenewed(time: number): string {
+    if (this.isRevoked) return `an operator has revoked it${this.#causes()}`;
+    if (time >= this.renewUntil)
+      return `its maxHold of ${format(this.options.maxHold ?? 0)} has passed${this.#causes()}`;
+    return `no renewal was confirmed in time${this.#causes()}`;
+  }
+
+  #causes(): string {
+    const paused = this.context.pauses.total() - this.#pausedBefore;
+    const pause = `this process was paused, or its event loop was blocked, for ${format(paused)}`;
+    // A pause that is short in relation to the ttl would only distract from the real cause.
+    return `${paused >= this.ttl / 10 ? `; ${pause}` : ""}${this.#failures}`;
+  }
+
+  #lostBecause(why: string): LeaseLostError {
+    return new LeaseLostError("LEASE_LOST", `the lease on ${this} is over: ${why}`);
+  }
+}

@@ -1,0 +1,224 @@
+/// <reference lib="esnext.disposable" preserve="true" />
+
+import { Acquisition } from "./acquire.js";
+import { check, checkKeys, checkResource, checkSignal, checkText } from "./checks.js";
+import type { Claim } from "./claim.js";
+import { monotonic, now, within } from "./clock.js";
+import { type ClientConfig, withDefaults } from "./config.js";
+import { Context } from "./context.js";
+import { LeaseLostError, outcomeUnknown } from "./errors.js";
+import { endAfterWork, Lease, LeaseSet } from "./lease.js";
+import { type Holder, observe, toHolder } from "./observe.js";
+import { type AcquireOptions, checkOptions } from "./options.js";
+import { Renewer } from "./renewer.js";
+import type { GetResponse, ResourceState } from "./wire.js";
+
+const UTF8 = new TextEncoder();
+
+/** An item of {@link Client.list}. Later versions can add fields. */
+export interface ResourceStatus {
+  readonly resource: string;
+  /** The oldest holder. There is none during a lock-delay, for example. */
+  readonly holder?: Holder;
+  /** The number of leases. */
+  readonly holderCount: number;
+  /** The number of waiting claims. */
+  readonly queueLength: number;
+}
+
+/** A snapshot of the leases of one client. Later versions can add fields. */
+export interface Stats {
+  /** The leases that are valid now. */
+  readonly held: number;
+  /** The acquires in progress. */
+  readonly waiting: number;
+  /** The leases that acquires have returned. */
+  readonly grants: number;
+  /** Those of them that were lost, or whose `run` has had a stop notice. */
+  readonly losses: number;
+  /** The renewals with an error or without a response in time, per lease and attempt. */
+  readonly failedRenewals: number;
+  /** The total milliseconds of the acquires that have ended, with any result. */
+  readonly waitTime: number;
+  /** The smallest remaining validity of the held leases, in milliseconds. There is none without a lease. */
+  readonly minRemaining?: number;
+}
+
+/**
+ * Acquires leases from one cluster, and renews them on the event loop. Use one client for the whole process.
+ *
+ * @example
+ * const client = new Client();
+ * await client.run("jobs/report", { wait: 600_000 }, (lease) => save(lease.token, lease.signal));
+ */
+export class Client implements AsyncDisposable {
+  readonly #context: Context;
+  readonly #renewer: Renewer;
+  readonly #acquires = new Set<Promise<unknown>>();
+  #closing?: Promise<void>;
+
+  /**
+   * Checks the settings, and reads the files that they name. The client connects at its first use.
+   *
+   * @throws LeaseholdError with the reason `BAD_FIELD`
+   */
+  constructor(config: ClientConfig = {}) {
+    this.#context = new Context(withDefaults(config));
+    this.#renewer = new Renewer(this.#context);
+  }
+
+  /**
+   * Acquires a lease, awaits the work, releases the lease, and returns the work's result. If the work throws, the lease
+   * is abandoned. If the release gets no response, it is only logged. The work must stop when `lease.signal` aborts.
+   *
+   * @throws LeaseLostError after a stop notice or a loss, even if the work has returned, because it may be incomplete.
+   *   An error of the work becomes its `cause`.
+   * @throws the errors of {@link acquire} and of the work
+   */
+  run<T>(resource: string, options: AcquireOptions, work: (lease: Lease) => T | PromiseLike<T>): Promise<T>;
+  /** The same with the leases of {@link acquireAll}. */
+  run<T>(
+    resources: readonly string[],
+    options: AcquireOptions,
+    work: (set: LeaseSet) => T | PromiseLike<T>,
+  ): Promise<T>;
+  async run<T>(
+    names: string | readonly string[],
+    options: AcquireOptions,
+    work: (leases: never) => T | PromiseLike<T>,
+  ) {
+    check(typeof work === "function", "the work", work, "a function, as in run(resource, {}, work)");
+    const claims = await this.#acquire(typeof names === "string" ? [names] : names, options);
+    const leases = typeof names === "string" ? new Lease(claims[0]) : new LeaseSet(claims);
+    const [result] = await Promise.allSettled([(async () => work(leases as never))()]);
+    const hasFailed = result.status === "rejected";
+    const loss = await endAfterWork(claims, hasFailed ? "abandon" : "release");
+    const error = [loss, ...claims.map((claim) => claim.noticeAsLoss())].find(Boolean);
+    if (error) {
+      const cause = hasFailed && result.reason !== error ? { cause: result.reason } : undefined;
+      throw new LeaseLostError(error.reason, error.message, error.metadata, cause);
+    }
+    if (hasFailed) throw result.reason;
+    return result.value;
+  }
+
+  /**
+   * Acquires a lease on a resource, whose name has 1 to 256 bytes, such as "jobs/report". After an error, the client
+   * withdraws its claim. Leases are not reentrant: a second acquire waits for the first lease.
+   *
+   * @throws HeldError if the resource was not free within the wait
+   * @throws UnavailableError without a definite response within the wait plus the timeout
+   * @throws LeaseholdError for other refusals, such as `BAD_FIELD` and `NOT_ALLOWED`
+   */
+  async acquire(resource: string, options: AcquireOptions = {}): Promise<Lease> {
+    const [claim] = await this.#acquire([resource], options);
+    return new Lease(claim);
+  }
+
+  /**
+   * Like {@link acquire}, for all resources or none. The wait applies to all of them together, and a repeated name counts
+   * once. Two calls never deadlock, because all clients acquire in byte order of the names.
+   */
+  async acquireAll(resources: readonly string[], options: AcquireOptions = {}): Promise<LeaseSet> {
+    return new LeaseSet(await this.#acquire(resources, options));
+  }
+
+  /**
+   * Returns the holders of a resource, oldest first, and at most 101. For a slot, such as "orders#7", it returns only
+   * that holder. The read is linearizable, and needs the permission `inspect`.
+   */
+  async get(resource: string): Promise<Holder[]> {
+    const { state } = (await this.#context.read<GetResponse>("Get", { resource: checkResource(resource) })).response;
+    return state?.lease ? [state.lease, ...(state.otherLeases ?? [])].map(toHolder) : [];
+  }
+
+  /**
+   * Returns the resources in use whose names start with the prefix, in byte order. It reads 1,000 at a time, so a longer
+   * list is not a snapshot. It needs the permission `inspect`.
+   */
+  async list(prefix = ""): Promise<ResourceStatus[]> {
+    type Page = { resources?: ResourceState[]; nextPageToken?: string };
+    const request = { prefix: checkText("the prefix", prefix, 0, 256), pageSize: 1000 };
+    const states: ResourceState[] = [];
+    let page: Page = {};
+    do {
+      page = (await this.#context.read<Page>("List", { ...request, pageToken: page.nextPageToken })).response;
+      states.push(...(page.resources ?? []));
+    } while (page.nextPageToken);
+    return states.map(({ resource, lease, holderCount = 0, queueLength = 0 }) => ({
+      resource,
+      holder: lease && toHolder(lease),
+      holderCount: Number(holderCount),
+      queueLength: Number(queueLength),
+    }));
+  }
+
+  /**
+   * Follows the exclusive holder of a resource or of a slot, such as the leader of an election. It yields the current
+   * holder, and then each change: another holder, another note, or `undefined` for no holder. Holders come in the order
+   * of their tokens, but a broken connection can skip some. It needs the permission `inspect`.
+   *
+   * @throws UnavailableError if there was no working watch for the client's timeout. Call `observe` again to resume.
+   */
+  observe(resource: string, options: Pick<AcquireOptions, "signal"> = {}): AsyncGenerator<Holder | undefined, void> {
+    checkKeys("the options", options, ["signal"]);
+    checkSignal(options.signal);
+    return observe(this.#context, checkResource(resource), options.signal);
+  }
+
+  /** Returns the client's statistics. It sends nothing, and also works after {@link close}. */
+  stats(): Stats {
+    const time = now();
+    const claims = [...this.#renewer.schedules.keys()].filter((claim) => claim.isInUse);
+    const held = claims.map((claim) => claim.remaining(time)).filter((left) => left > 0);
+    const minRemaining = held.length > 0 ? held.reduce((least, left) => Math.min(least, left)) : undefined;
+    return { held: held.length, waiting: this.#acquires.size, ...this.#context.counters, minRemaining };
+  }
+
+  /**
+   * Abandons all leases, and makes all other calls fail with the reason `CLOSED`. It waits for the cluster's
+   * confirmation, but not for your work. So stop the work first. An idle client lets the process exit without this call.
+   *
+   * @throws UnavailableError without a confirmation; the claims then expire after their ttl
+   */
+  close(): Promise<void> {
+    this.#closing ??= this.#close();
+    return this.#closing;
+  }
+
+  /** Calls {@link close}. */
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.close();
+  }
+
+  async #close(): Promise<void> {
+    const { settings, cancellations, cluster } = this.#context;
+    const deadline = monotonic() + settings.timeout;
+    this.#context.close();
+    for (const claim of this.#renewer.schedules.keys()) claim.close();
+    await within(settings.timeout, Promise.allSettled(this.#acquires));
+    const pending = [...cancellations.values()].flatMap((set) => [...set]);
+    const results = await Promise.all(pending.map((cancellation) => cancellation(deadline - monotonic())));
+    cluster.transport.close();
+    const failure = results.find((result) => result.failure)?.failure;
+    if (failure) throw outcomeUnknown(`some claims remain until they expire: ${failure.message}`);
+  }
+
+  async #acquire(resources: readonly string[], options: AcquireOptions): Promise<Claim[]> {
+    check(Array.isArray(resources) && resources.length > 0, "resources", resources, "an array of at least one name");
+    // The order of all libraries. Without a comparator, `sort` differs for some characters.
+    const byBytes = (a: string, b: string) => Buffer.compare(UTF8.encode(a), UTF8.encode(b));
+    const sorted = [...new Set(resources.map(checkResource))].sort(byBytes);
+    const [began, { counters }] = [monotonic(), this.#context];
+    const acquire = new Acquisition(this.#context, this.#renewer, checkOptions(options)).acquireAll(sorted);
+    this.#acquires.add(acquire);
+    try {
+      const claims = await acquire;
+      counters.grants += claims.length;
+      return claims;
+    } finally {
+      counters.waitTime += monotonic() - began;
+      this.#acquires.delete(acquire);
+    }
+  }
+}

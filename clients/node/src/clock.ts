@@ -1,0 +1,70 @@
+import os from "node:os";
+import { performance } from "node:perf_hooks";
+import { clearImmediate, clearTimeout, setImmediate, setTimeout } from "node:timers";
+
+/** How much of a suspension {@link now} can miss, which is one step of `os.uptime()`. */
+export const RESOLUTION = 10;
+/** The clock is polled this often, because timers stop while the machine is suspended. */
+export const TICK = 200;
+
+let lead = process.platform === "linux" ? Number.NEGATIVE_INFINITY : 0;
+
+/** The clock for timeouts. */
+export const monotonic = () => performance.now();
+
+/** The clock for leases. On Linux, the monotonic clock omits suspended time, so this adds the boot clock's lead. */
+export function now(): number {
+  // In this order, a pause between the two readings cannot count twice.
+  if (process.platform === "linux") lead = Math.max(lead, os.uptime() * 1000 - monotonic());
+  return monotonic() + lead;
+}
+
+/**
+ * Schedules an action, and returns a function that cancels it. The action runs after pending I/O, because a response
+ * that has arrived while the event loop was blocked is no timeout. The delay must be below 24 days, because `setTimeout`
+ * fires immediately otherwise.
+ */
+export function after(delay: number, action: () => void, keepsAlive = true): () => void {
+  let immediate: NodeJS.Immediate | undefined;
+  const timer = setTimeout(
+    () => {
+      immediate = setImmediate(action);
+    },
+    Math.ceil(Math.max(delay, 0)),
+  );
+  if (!keepsAlive) timer.unref();
+  return () => {
+    clearTimeout(timer);
+    clearImmediate(immediate);
+  };
+}
+
+/** Returns the promise's result, or `undefined` after the timeout. */
+export function within<T>(timeout: number, promise: Promise<T>): Promise<T | undefined> {
+  return new Promise((resolve, reject) => {
+    promise.then(resolve, reject).finally(after(timeout, () => resolve(undefined)));
+  });
+}
+
+export const sleep = (delay: number) => new Promise<void>((resolve) => after(delay, resolve));
+
+/** Formats a duration for a message, such as "1.5s". */
+export const format = (ms: number) => (ms < 1000 ? `${Math.round(ms)}ms` : `${(ms / 1000).toFixed(1)}s`);
+
+/** Sums the times in which the event loop did not run. While there is a lease, the renewer reads it at each tick. */
+export class Pauses {
+  #lastTick = 0;
+  #total = 0;
+
+  /** Ignores the time since the last tick, because the renewer sleeps without a lease. */
+  restart(): void {
+    this.#lastTick = now();
+  }
+
+  total(): number {
+    const gap = now() - this.#lastTick;
+    this.#lastTick += gap;
+    if (gap > 2 * TICK) this.#total += gap;
+    return this.#total;
+  }
+}

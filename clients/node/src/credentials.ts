@@ -1,0 +1,101 @@
+import { existsSync, readFileSync } from "node:fs";
+import { readFile } from "node:fs/promises";
+import { dirname } from "node:path";
+import { createSecureContext, type SecureContext } from "node:tls";
+import { badField } from "./checks.js";
+import { monotonic } from "./clock.js";
+import type { Settings } from "./config.js";
+import { LeaseholdError } from "./errors.js";
+
+const VARIABLES = ["LEASEHOLD_CA", "LEASEHOLD_CERT", "LEASEHOLD_KEY", "LEASEHOLD_BEARER_FILE"];
+/** A usual extension, or short lower-case words. A token in base64 can begin with a slash too. */
+const PATH = /^([^=:\n]*\.(pem|key|crt|toml|txt)|~?([/._-]+[a-z0-9]{1,15})+)$/;
+
+/** The TLS settings and the bearer token of a client. Their files can change at any time. */
+export class Credentials {
+  /** The same object until the files change; `undefined` without TLS. */
+  tls?: SecureContext;
+  bearer = "";
+
+  readonly #settings: Settings;
+  /** In the order of VARIABLES. */
+  readonly #paths: string[];
+  #tlsContents = "";
+  #loadedAt = monotonic();
+  #reloading?: Promise<void>;
+  #hasWarned = false;
+
+  constructor(settings: Settings) {
+    const { caFile, certFile, keyFile, bearerFile } = settings;
+    this.#settings = settings;
+    this.#paths = [caFile, certFile, keyFile, bearerFile];
+    if (!certFile !== !keyFile) throw invalid("LEASEHOLD_CERT and LEASEHOLD_KEY must be set together");
+    if (!caFile && (certFile || bearerFile))
+      throw invalid(`${VARIABLES[certFile ? 1 : 3]} needs TLS; set LEASEHOLD_CA`);
+    const contents = this.#paths.map((path, at) => {
+      try {
+        return path && readFileSync(path, "latin1");
+      } catch (error) {
+        throw unreadable(VARIABLES[at], path, error as Error);
+      }
+    });
+    this.#loadTls(contents);
+    this.#loadBearer(contents[3]);
+  }
+
+  /** Reloads at most once a second, and in the background, because the disk may be slow. */
+  reloadSoon(): void {
+    if (this.tls && monotonic() - this.#loadedAt > 1000) void this.reload();
+  }
+
+  /** Reads the files again. After an error, the old credential stays in use. */
+  reload(): Promise<void> {
+    const read = async (path: string) => path && readFile(path, "latin1");
+    this.#reloading ??= Promise.allSettled([
+      Promise.all(this.#paths.slice(0, 3).map(read)).then((contents) => this.#loadTls(contents)),
+      read(this.#paths[3]).then((content) => this.#loadBearer(content)),
+    ]).then((results) => {
+      const failed = results.find((result) => result.status === "rejected");
+      if (failed && !this.#hasWarned)
+        this.#settings.logger.warn(`keeping the old credentials: ${failed.reason.message}`);
+      this.#hasWarned = !!failed;
+      this.#loadedAt = monotonic();
+      this.#reloading = undefined;
+    });
+    return this.#reloading;
+  }
+
+  #loadTls([ca, cert, key]: string[]): void {
+    if (!this.#settings.caFile || (this.tls && this.#tlsContents === ca + cert + key)) return;
+    // Node ignores a CA file without a certificate, and an empty certificate.
+    for (const [at, content] of (this.#settings.certFile ? [ca, cert, key] : [ca]).entries()) {
+      const kind = at < 2 ? "CERTIFICATE" : "PRIVATE KEY";
+      if (!content.includes(`${kind}-----`) || !content.includes("-----END")) {
+        throw badField(VARIABLES[at], `${this.#paths[at]}, which has no ${kind}`, "a PEM file");
+      }
+    }
+    try {
+      this.tls = createSecureContext({ ca, cert, key });
+    } catch (error) {
+      throw invalid(`LEASEHOLD_CERT and LEASEHOLD_KEY are no certificate with its key: ${(error as Error).message}`);
+    }
+    this.#tlsContents = ca + cert + key;
+  }
+
+  #loadBearer(content: string): void {
+    if (this.#settings.bearerFile && !/^[!-~]+$/.test(content.trim())) {
+      throw invalid(`${this.#settings.bearerFile} has no bearer token; allowed: one word of ASCII`);
+    }
+    this.bearer = content.trim();
+  }
+}
+
+const invalid = (message: string) => new LeaseholdError("BAD_FIELD", message);
+
+/** The error shows the path only if it cannot be a secret, which is often given by mistake. */
+function unreadable(variable: string, path: string, error: Error): LeaseholdError {
+  const parent = dirname(path);
+  return existsSync(path) || (parent !== dirname(parent) && existsSync(parent)) || PATH.test(path)
+    ? invalid(`cannot read ${variable}: ${error.message}`)
+    : invalid(`${variable} must be the path of a file, not its contents; it is not shown, because it may be a secret`);
+}

@@ -1,0 +1,51 @@
+import { badField, check, checkKeys, checkResource } from "./checks.js";
+import { decodeInteger } from "./wire.js";
+
+/**
+ * A token that is passed to another process, for `Store.fenced`. It cannot renew or end its lease, and does not know
+ * whether the lease is valid. Its JSON is the same in the libraries for all languages.
+ */
+export interface Grant {
+  /** The name under which storage compares tokens. */
+  readonly fenced_as: string;
+  readonly token: number;
+  /** It may be empty, unless the store checks proofs. */
+  readonly cluster_id?: string;
+  /** In hex. Keep it out of logs, because it allows writes. */
+  readonly proof?: string;
+  /** A shared lease allows only reads. */
+  readonly shared?: boolean;
+}
+
+export function checkGrant(grant: Grant): Grant {
+  // An unknown key may be a misspelt `shared`, which would allow writes.
+  checkKeys("the grant", grant, ["fenced_as", "token", "cluster_id", "proof", "shared"]);
+  checkResource(grant.fenced_as);
+  check(Number.isSafeInteger(grant.token) && grant.token > 0, "the token", grant.token, "a positive safe integer");
+  const { proof = "" } = grant;
+  if (typeof proof !== "string" || !/^([\da-f]{2})*$/i.test(proof))
+    throw badField("the proof", "not hex", "that of `lease.grant()`");
+  return { ...grant };
+}
+
+/**
+ * Returns the grant of the `leasehold lock` that runs this process.
+ *
+ * @throws LeaseholdError with the reason `BAD_FIELD`, without `LEASEHOLD_RESOURCE` or `LEASEHOLD_TOKEN`
+ */
+export function grantFromEnv(): Grant {
+  const { LEASEHOLD_RESOURCE: resource, LEASEHOLD_TOKEN: token = "", LEASEHOLD_FENCED_AS: fencedAs = "" } = process.env;
+  const advice = "run this program under `leasehold lock`";
+  if (!resource) throw badField("LEASEHOLD_RESOURCE", "empty", `a resource; ${advice}`);
+  // The value is not shown, because it may be a bearer token.
+  if (!/^[1-9]\d*$/.test(token)) throw badField("LEASEHOLD_TOKEN", "not a number", `a fencing token; ${advice}`);
+  // For another resource, the name and the kind come from an outer `leasehold lock`.
+  const isOwn = fencedAs.replace(/#\d+$/, "") === resource;
+  return checkGrant({
+    fenced_as: isOwn ? fencedAs : resource,
+    token: decodeInteger("LEASEHOLD_TOKEN", token),
+    cluster_id: process.env.LEASEHOLD_CLUSTER_ID ?? "",
+    proof: process.env.LEASEHOLD_PROOF ?? "",
+    shared: isOwn && process.env.LEASEHOLD_KIND === "shared",
+  });
+}

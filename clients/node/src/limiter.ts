@@ -1,0 +1,22 @@
+/** An asynchronous semaphore with a FIFO queue. A task has its permit until its promise resolves. */
+export class Limiter {
+  readonly #queued: (() => Promise<unknown>)[] = [];
+  #permits: number;
+
+  constructor(permits: number) {
+    this.#permits = permits;
+  }
+
+  submit(task: () => Promise<unknown>): void {
+    if (this.#permits === 0) {
+      this.#queued.push(task);
+      return;
+    }
+    this.#permits--;
+    void task().then(() => {
+      this.#permits++;
+      const next = this.#queued.shift();
+      if (next) this.submit(next);
+    });
+  }
+}

@@ -1,0 +1,154 @@
+import { ATTEMPT_MAX, backoff, HEDGE_MAX } from "./call.js";
+import type { Claim } from "./claim.js";
+import { after, now, TICK } from "./clock.js";
+import type { Context } from "./context.js";
+import { closed } from "./errors.js";
+import { type Endpoint, silence } from "./transport.js";
+import { encodeDuration, LEASE_SERVICE, type RenewResponse, renewalFailure } from "./wire.js";
+
+const BATCH_MAX = 1000;
+const COMMIT_DELAY_MAX = 250;
+
+/** One attempt to renew some leases. */
+interface Batch {
+  claims: Claim[];
+  endpoint: Endpoint;
+  isRetry: boolean;
+  commitDelay: number;
+  /** The total of all pauses when it was sent. */
+  paused: number;
+}
+
+/** When a lease is renewed next. A response that extends the lease resets it. */
+interface Schedule {
+  sendAt: number;
+  faults: number;
+  /** The latest attempt; none before the first. */
+  batch?: Batch;
+  hasFailed?: boolean;
+}
+
+const dueAt = (claim: Claim) => claim.validUntil - (claim.ttl * 2) / 3;
+const commitDelay = (claim: Claim) => Math.min(claim.ttl / 100, COMMIT_DELAY_MAX);
+/** The first attempt is sent early, because the node may delay it until it is due. */
+const newSchedule = (claim: Claim): Schedule => ({ sendAt: dueAt(claim) - commitDelay(claim), faults: 0 });
+
+/**
+ * Renews all leases of a client in batches, and triggers their stop notices and expiries. Its timer keeps the process
+ * alive while there is a lease, because an idle leader would otherwise exit.
+ */
+export class Renewer {
+  readonly schedules = new Map<Claim, Schedule>();
+  readonly #context: Context;
+  #visitAt = Number.POSITIVE_INFINITY;
+  #cancelTimer = () => {};
+
+  constructor(context: Context) {
+    this.#context = context;
+  }
+
+  add(claim: Claim): void {
+    if (this.#context.isClosed) throw closed();
+    if (this.schedules.size === 0) this.#context.pauses.restart();
+    claim.startCauses(this.#context.pauses.total());
+    claim.onFinish = () => {
+      this.schedules.delete(claim);
+      if (this.schedules.size > 0) return;
+      this.#cancelTimer();
+      this.#visitAt = Number.POSITIVE_INFINITY;
+    };
+    this.schedules.set(claim, newSchedule(claim));
+    this.#visitBy(newSchedule(claim).sendAt);
+  }
+
+  #visitBy(instant: number): void {
+    const time = now();
+    if (this.schedules.size === 0 || Math.min(instant, time + TICK) >= this.#visitAt) return;
+    this.#cancelTimer();
+    this.#visitAt = Math.min(instant, time + TICK);
+    this.#cancelTimer = after(this.#visitAt - time, () => this.#visit());
+  }
+
+  #visit(): void {
+    const paused = this.#context.pauses.total();
+    const time = now();
+    let [next, isAnyDue] = [Number.POSITIVE_INFINITY, false];
+    this.#visitAt = Number.POSITIVE_INFINITY;
+    for (const [claim, { sendAt }] of this.schedules) {
+      isAnyDue = (claim.update(time) && sendAt <= time && time < claim.renewUntil) || isAnyDue;
+    }
+    for (const batch of isAnyDue ? this.#batch(time, paused) : []) void this.#renew(batch);
+    for (const [claim, { sendAt }] of this.schedules) {
+      next = Math.min(next, claim.nextTransition(), time < claim.renewUntil ? sendAt : next);
+    }
+    this.#visitBy(next);
+  }
+
+  /** Batches the renewals that are due, with those that are due within a twelfth of their ttl. */
+  #batch(time: number, paused: number): Batch[] {
+    const batches: Batch[] = [];
+    const byPreviousEndpoint = new Map<Endpoint | undefined, Batch>();
+    for (const [claim, schedule] of this.schedules) {
+      const previous = schedule.batch?.endpoint;
+      if (schedule.sendAt > time + (previous ? 0 : claim.ttl / 12) || time >= claim.renewUntil) continue;
+      const timeout = Math.min(claim.ttl / 6, HEDGE_MAX);
+      const delay = previous ? 0 : Math.max(Math.min(commitDelay(claim), dueAt(claim) - time), 0);
+      if (previous && !schedule.hasFailed) {
+        claim.recordFailedRenewal(previous, silence(previous, timeout));
+        // Not while the event loop is blocked, because a new connection may then fail.
+        if (schedule.batch?.paused === paused) this.#context.cluster.transport.discardIdle("renewal");
+      }
+      let batch = byPreviousEndpoint.get(previous);
+      if (!batch || batch.claims.length === BATCH_MAX) {
+        batch = {
+          claims: [],
+          endpoint: this.#context.cluster.after(previous),
+          isRetry: !!previous,
+          commitDelay: delay,
+          paused,
+        };
+        byPreviousEndpoint.set(previous, batch);
+        batches.push(batch);
+      }
+      batch.claims.push(claim);
+      batch.commitDelay = Math.min(batch.commitDelay, delay);
+      Object.assign(schedule, { batch, hasFailed: false, sendAt: time + delay + timeout });
+    }
+    return batches;
+  }
+
+  /** Applies the response even if later attempts have begun. */
+  async #renew(batch: Batch): Promise<void> {
+    const { claims, endpoint } = batch;
+    const { cluster } = this.#context;
+    const message = () => ({
+      requestIds: claims.map((claim) => claim.requestId),
+      maxCommitDelay: encodeDuration(batch.commitDelay),
+    });
+    const request = { path: `${LEASE_SERVICE}Renew`, lane: "renewal", message, isBackground: true } as const;
+    const limit = Math.min(Math.max(...claims.map((claim) => claim.ttl)), ATTEMPT_MAX);
+    const outcome = await cluster.transport.post<RenewResponse>(endpoint, request, limit).outcome;
+    const time = now();
+    let next = Number.POSITIVE_INFINITY;
+    let delay: number | undefined;
+    for (const [at, claim] of claims.entries()) {
+      const schedule = this.schedules.get(claim);
+      if (!schedule) continue;
+      const failure = outcome.failure ?? renewalFailure(outcome.response, at, endpoint.address);
+      if (failure && (schedule.batch === batch || failure.reason === "ENDED")) {
+        claim.recordFailedRenewal(endpoint, failure);
+        // All leases of the batch get the same backoff, so that they are retried together.
+        delay ??= backoff(schedule.faults + 1, failure);
+        const sendAt = time + Math.min(delay, claim.ttl / 12);
+        Object.assign(schedule, { faults: schedule.faults + 1, hasFailed: true, sendAt });
+      } else if (!failure && !outcome.failure) {
+        if (claim.confirm(outcome.sent, batch.paused, outcome.response.results?.[at].claim?.lease, time)) {
+          Object.assign(schedule, newSchedule(claim), { batch: undefined });
+          if (batch.isRetry) cluster.preferred = endpoint;
+        }
+      }
+      if (time < claim.renewUntil) next = Math.min(next, schedule.sendAt);
+    }
+    this.#visitBy(next);
+  }
+}

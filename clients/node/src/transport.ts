@@ -1,0 +1,280 @@
+// Single attempts over HTTP/JSON. They use HTTP/1.1, because a hedged request then gets another connection. They do not
+// use `fetch`, because it has no option for a CA.
+
+import http from "node:http";
+import https from "node:https";
+import type { SecureContext } from "node:tls";
+import { badField } from "./checks.js";
+import { after, format, monotonic, now, within } from "./clock.js";
+import type { Settings } from "./config.js";
+import { Credentials } from "./credentials.js";
+import { Limiter } from "./limiter.js";
+import { CLOSED, decodeFailure, type Failure, notApplied, unknown } from "./wire.js";
+
+/** Without this limit for each endpoint, thousands of calls would time out together, and overload the node. */
+const CALLS_MAX = 32;
+/** How long a paced request counts for the limit of its endpoint, unless it is answered earlier. */
+const PACE = 50;
+/** How long the client uses its previous TLS files after the new ones have failed. */
+const FALLBACK = 10_000;
+const CERTIFICATE_HINT = "; check that the servers trust the certificate in LEASEHOLD_CERT, and that it is not expired";
+
+/** A class of traffic with its own connections. Only ordinary calls are limited. */
+export type Lane = "call" | "wait" | "renewal";
+
+/** The address of a node, of a store, or of a load balancer in front of them. */
+export class Endpoint {
+  readonly host: string;
+  readonly port: number;
+  readonly address: string;
+  readonly pacer = new Limiter(CALLS_MAX);
+  /** When the last definite response arrived, by the monotonic clock. */
+  answeredAt = Number.NEGATIVE_INFINITY;
+
+  constructor(text: string, usesTls: boolean) {
+    const pattern = `^(?:${usesTls ? "https" : "http"}://)?((?:([\\w.-]+)|\\[([\\da-f:.]+)\\]):(\\d+))/?$`;
+    const [, address, name, ip, port] = text.trim().match(new RegExp(pattern, "i")) ?? [];
+    this.address = address;
+    this.host = name ?? ip;
+    this.port = Number(port);
+    if (!(this.port > 0 && this.port < 65_536)) {
+      const hint = usesTls ? "this client uses TLS" : "for https://, set LEASEHOLD_CA";
+      // A query may contain a secret.
+      throw badField("an endpoint", JSON.stringify(text.replace(/\?.*/s, "?...")), `host:port; ${hint}`);
+    }
+  }
+}
+
+/** `sent` is the lease clock's reading before the request of this response was sent. */
+export type Answer<T> = { endpoint: Endpoint; sent: number; response: T; failure?: undefined };
+export type Outcome<T> = Answer<T> | { endpoint: Endpoint; failure: Failure };
+
+export interface Attempt<T> {
+  endpoint: Endpoint;
+  /** When the attempt got a connection, by the monotonic clock; `undefined` while it is queued. */
+  startedAt?: number;
+  /** It never rejects. */
+  outcome: Promise<Outcome<T>>;
+  abort(): void;
+}
+
+export interface Request {
+  path: string;
+  lane: Lane;
+  /** Builds the message for each attempt. */
+  message(): object;
+  /** Whether the request lets the process exit. */
+  isBackground?: boolean;
+  /** For the first polls of a waiter, because thousands of handshakes at once would block the event loop. */
+  isPaced?: boolean;
+}
+
+/** The connection pools for one version of the TLS files. */
+interface Pools extends Record<Lane, http.Agent> {
+  tls?: SecureContext;
+  hasWarned?: boolean;
+}
+
+export const silence = (endpoint: Endpoint, waited: number) =>
+  unknown("silence", `no response from ${endpoint.address} for ${format(waited)}`);
+
+export class Transport {
+  /** If it is not empty, only the nodes of this cluster accept a request. */
+  clusterId = "";
+  readonly credentials: Credentials;
+
+  readonly #settings: Settings;
+  readonly #open = new Set<() => void>();
+  #isClosed = false;
+  #latest?: Pools;
+  /** The last pools that got a response. */
+  #proven?: Pools;
+  #fallBackUntil = 0;
+
+  constructor(settings: Settings) {
+    this.#settings = settings;
+    this.credentials = new Credentials(settings);
+  }
+
+  /** Starts a unary call. The server's timeout is `limit`, and ours is 1 s longer. */
+  post<T>(endpoint: Endpoint, request: Request, limit: number): Attempt<T> {
+    const headers = { "content-type": "application/json", "connect-timeout-ms": Math.ceil(limit) };
+    const body = () => JSON.stringify(request.message());
+    return this.#start(endpoint, request, headers, body, limit + 1000, (response) => readJson(response));
+  }
+
+  /** Starts a stream. The outcome comes with its headers, and the caller must destroy the response. */
+  stream(endpoint: Endpoint, request: Request, timeout: number): Attempt<http.IncomingMessage> {
+    const envelope = Buffer.from(`\0\0\0\0\0${JSON.stringify(request.message())}`);
+    envelope.writeUInt32BE(envelope.length - 5, 1);
+    const headers = { "content-type": "application/connect+json" };
+    return this.#start(
+      endpoint,
+      request,
+      headers,
+      () => envelope,
+      timeout,
+      async (response) => {
+        const abort = () => response.destroy();
+        this.#open.add(abort);
+        return response.on("close", () => this.#open.delete(abort));
+      },
+    );
+  }
+
+  /** Returns whether this lane has a connection to the endpoint. */
+  isConnected(lane: Lane, { host, port }: Endpoint): boolean {
+    const { sockets, freeSockets } = this.#pools()[lane];
+    return Object.keys({ ...sockets, ...freeSockets }).some((name) => name.startsWith(`${host}:${port}:`));
+  }
+
+  /** Closes idle connections after a timeout, because a NAT or a load balancer may have lost them all. */
+  discardIdle(...lanes: Lane[]): void {
+    for (const lane of lanes) closeIdle(this.#pools()[lane]);
+  }
+
+  close(): void {
+    this.#isClosed = true;
+    for (const abort of this.#open) abort();
+    for (const pools of [this.#latest, this.#proven]) for (const agent of agents(pools)) agent.destroy();
+  }
+
+  #start<T>(
+    endpoint: Endpoint,
+    { path, lane, isBackground, isPaced }: Request,
+    headers: http.OutgoingHttpHeaders,
+    body: () => string | Buffer,
+    timeout: number,
+    read: (response: http.IncomingMessage) => Promise<T>,
+  ): Attempt<T> {
+    let current: http.ClientRequest | undefined;
+    let resolve: (outcome: Outcome<T>) => void;
+    const settle = (outcome: Outcome<T>) => {
+      cancelTimer();
+      resolve(outcome);
+      return this.#open.delete(abort);
+    };
+    const giveUp = (failure: Failure) => settle({ endpoint, failure }) && current?.destroy();
+    const abort = () => void giveUp(CLOSED);
+    const cancelTimer = after(timeout, () => giveUp(silence(endpoint, timeout)), false);
+    const attempt: Attempt<T> = {
+      endpoint,
+      abort,
+      outcome: new Promise((it) => {
+        resolve = it;
+      }),
+    };
+
+    const send = async (): Promise<Outcome<T>> => {
+      this.credentials.reloadSoon();
+      const [{ bearer }, pools, sent] = [this.credentials, this.#pools(), now()];
+      if (bearer) headers.authorization = `Bearer ${bearer}`;
+      if (this.clusterId) headers["leasehold-cluster-id"] = this.clusterId;
+      const options = { host: endpoint.host, port: endpoint.port, path, method: "POST", headers, agent: pools[lane] };
+      let outcome: Outcome<T>;
+      try {
+        const response = await new Promise<http.IncomingMessage>((onResponse, onError) => {
+          current = (pools.tls ? https : http).request(options, onResponse).on("error", onError);
+          current.on("socket", (socket) => {
+            attempt.startedAt = monotonic();
+            if (isBackground) socket.unref();
+          });
+          current.end(body());
+        });
+        this.#prove(pools);
+        outcome =
+          response.statusCode === 200
+            ? { endpoint, sent, response: await read(response) }
+            : { endpoint, failure: decodeFailure(await readJson(response), endpoint.address) };
+      } catch (error) {
+        return { endpoint, failure: this.#open.has(abort) ? this.#broken(endpoint, pools, error as Error) : CLOSED };
+      }
+      if (!outcome.failure || outcome.failure.kind === "refusal") endpoint.answeredAt = monotonic();
+      if (outcome.failure?.reason !== "NOT_AUTHENTICATED") return outcome;
+      await this.credentials.reload();
+      return this.credentials.bearer !== bearer && this.#open.has(abort) ? send() : outcome;
+    };
+    this.#open.add(abort);
+    const sendPaced = async () => this.#open.has(abort) && within(PACE, send().then(settle));
+    if (this.#isClosed) abort();
+    else if (isPaced) endpoint.pacer.submit(sendPaced);
+    else void send().then(settle);
+    return attempt;
+  }
+
+  #pools(): Pools {
+    const { tls } = this.credentials;
+    if (!this.#latest || this.#latest.tls !== tls) {
+      if (this.#latest !== this.#proven) retire(this.#latest);
+      const agent = (maxSockets?: number) =>
+        new (tls ? https : http).Agent({ keepAlive: true, maxSockets, maxFreeSockets: CALLS_MAX, secureContext: tls });
+      this.#fallBackUntil = 0;
+      this.#latest = { tls, call: agent(CALLS_MAX), wait: agent(), renewal: agent() };
+    }
+    return (monotonic() < this.#fallBackUntil && this.#proven) || this.#latest;
+  }
+
+  #prove(pools: Pools): void {
+    if (pools !== this.#latest || pools === this.#proven) return;
+    retire(this.#proven);
+    this.#proven = pools;
+  }
+
+  #broken(endpoint: Endpoint, pools: Pools, error: NodeJS.ErrnoException): Failure {
+    // A host with several addresses has an error for each.
+    const { syscall, code = "", message }: NodeJS.ErrnoException = (error as AggregateError).errors?.[0] ?? error;
+    const problem = `${endpoint.address}: ${message.trim()}`;
+    if (syscall === "connect" || syscall === "getaddrinfo") return notApplied("fault", "UNREACHABLE", problem);
+    // The client alternates between its new and its old TLS files, because the servers may not trust the new ones yet.
+    const areNew = !!this.#proven && pools === this.#latest && pools !== this.#proven;
+    this.#fallBackUntil = areNew ? monotonic() + FALLBACK : 0;
+    if (areNew && !pools.hasWarned)
+      this.#settings.logger.warn(`the new TLS files have failed; trying the old: ${problem}`);
+    pools.hasWarned ||= areNew;
+    const isAlert = /alert/i.test(message);
+    if (!isAlert && /CERT|SIGNATURE/.test(code)) {
+      // At first this is a wrong setting. Later it is an outage, for example during a rotation.
+      const hint = "check that LEASEHOLD_CA has issued the server's certificate for this host";
+      return notApplied(this.#proven ? "fault" : "rejection", "BAD_CERTIFICATE", `${problem}; ${hint}`);
+    }
+    if (isAlert && /certificate|unknown ca/i.test(message)) {
+      return notApplied("fault", "BAD_CERTIFICATE", problem + CERTIFICATE_HINT);
+    }
+    // A server's TLS alert is lost if the client sees the closed connection first.
+    const hint = pools.tls
+      ? `${CERTIFICATE_HINT}; if the server does not use TLS, unset LEASEHOLD_CA`
+      : "; if the server uses TLS, set LEASEHOLD_CA";
+    return unknown("fault", isAlert || !this.#proven ? problem + hint : problem);
+  }
+}
+
+const agents = (pools?: Pools) => (pools ? [pools.call, pools.wait, pools.renewal] : []);
+
+function closeIdle(agent: http.Agent): void {
+  for (const socket of Object.values(agent.freeSockets).flat()) socket?.destroy();
+}
+
+/** Closes each connection as soon as it is idle. */
+function retire(pools?: Pools): void {
+  for (const agent of agents(pools)) {
+    agent.maxFreeSockets = 0;
+    closeIdle(agent);
+  }
+}
+
+function readJson<T>(response: http.IncomingMessage): Promise<T> {
+  return new Promise((resolve, reject) => {
+    const chunks: string[] = [];
+    response.setEncoding("utf8").on("error", reject);
+    response.on("data", (chunk) => chunks.push(chunk));
+    response.on("end", () => {
+      try {
+        const body = JSON.parse(chunks.join(""));
+        if (body.code || response.statusCode === 200) return resolve(body);
+      } catch {
+        // The message below says more than the parser's.
+      }
+      reject(new Error(`the response has the status ${response.statusCode}, but is not from Leasehold`));
+    });
+  });
+}

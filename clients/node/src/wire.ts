@@ -1,0 +1,139 @@
+// The messages of proto/leasehold in proto3's JSON, with the fields that this client uses. Default values are omitted.
+
+import { badField } from "./checks.js";
+import { HeldError, LeaseholdError, LeaseLostError, UnavailableError, VersionMismatchError } from "./errors.js";
+
+export const LEASE_SERVICE = "/leasehold.lease.v1.LeaseService/";
+
+/** A lease, or an event of a watch. */
+export interface WireLease {
+  token?: string;
+  holder?: string;
+  ttl?: string;
+  validFor?: string;
+  proof?: string;
+  kind?: string;
+  leaseKind?: string;
+  slot?: number;
+  fencedAs?: string;
+  note?: string;
+  isRevoked?: boolean;
+}
+
+export interface WireError {
+  code?: string | number;
+  reason?: string;
+  message?: string;
+  metadata?: Record<string, string>;
+  retryAfter?: string;
+}
+
+export interface ResourceState {
+  resource: string;
+  lease?: WireLease;
+  otherLeases?: WireLease[];
+  holderCount?: string;
+  queueLength?: string;
+  lockDelayEndsIn?: string;
+}
+
+export interface GetResponse {
+  state?: ResourceState;
+  revision?: string;
+}
+
+export interface RenewResponse {
+  results?: { claim?: { lease?: WireLease; waiting?: object }; refused?: WireError }[];
+}
+
+export const encodeDuration = (ms?: number) => (ms ? `${(ms / 1000).toFixed(6)}s` : undefined);
+export const decodeDuration = (text = "0s") => Number.parseFloat(text) * 1000;
+
+/** Converts a token or a version. Rounding would merge two tokens, so it refuses unsafe integers. */
+export function decodeInteger(field: string, digits = "0"): number {
+  if (Number.isSafeInteger(Number(digits))) return Number(digits);
+  throw badField(field, digits, "at most 2^53 - 1, because JavaScript would round it; use another client library");
+}
+
+/** The error of one attempt. It becomes an `Error` in the application's call, which then has a useful stack. */
+export interface Failure {
+  /**
+   * A refusal is definite. After a rejection, another server may still accept the client. The others are faults: the
+   * server has reported the end of the timeout, has not responded, or has failed in another way.
+   */
+  kind: "refusal" | "rejection" | "deadline" | "silence" | "fault";
+  reason: string;
+  message: string;
+  mayBeApplied: boolean;
+  metadata?: Record<string, string>;
+  retryAfter?: number;
+}
+
+export const notApplied = (kind: Failure["kind"], reason: string, message: string): Failure => ({
+  kind,
+  reason,
+  message,
+  mayBeApplied: false,
+});
+
+export const unknown = (kind: Failure["kind"], message: string): Failure => ({
+  kind,
+  reason: "OUTCOME_UNKNOWN",
+  message,
+  mayBeApplied: true,
+});
+
+export const CLOSED: Failure = {
+  kind: "refusal",
+  reason: "CLOSED",
+  message: "the client is closed",
+  mayBeApplied: true,
+};
+
+/** Status codes by name, and by number as in the result of a renewal. */
+const FAULT_CODES = "canceled 1 unknown 2 deadline_exceeded 4 internal 13 unavailable 14 data_loss 15".split(" ");
+const REJECTIONS = ["NOT_AUTHENTICATED", "OTHER_CLUSTER", "WRONG_DATABASE"];
+
+/** Classifies a server's error by its code, because a newer server can send any reason. */
+export function decodeFailure(error: WireError, server: string): Failure {
+  const { code, reason, metadata } = error;
+  let message = error.message ?? "";
+  if (!reason) {
+    if (code === "out_of_range" || code === "invalid_argument") return notApplied("refusal", "BAD_FIELD", message);
+    if (code === "unauthenticated") return notApplied("fault", "UNREACHABLE", `${server} needs TLS; set LEASEHOLD_CA`);
+    if (code === "unimplemented")
+      return notApplied("fault", "UNREACHABLE", `${server} is the wrong server: ${message}`);
+    return unknown(code === "deadline_exceeded" ? "deadline" : "fault", `${server}: ${message}`);
+  }
+  const mayBeApplied = metadata?.applied !== "no";
+  const retryAfter = decodeDuration(error.retryAfter);
+  // A grace period can last for hours, so only an acquire that waits retries it.
+  const isFault = FAULT_CODES.includes(`${code}`) || (!mayBeApplied && retryAfter > 0 && reason !== "GRACE_PERIOD");
+  const kind = REJECTIONS.includes(reason) ? "rejection" : isFault ? "fault" : "refusal";
+  if (reason === "OTHER_CLUSTER") message += "; if the cluster was restored or replaced, restart this application";
+  if (kind !== "refusal") message = `${server}: ${message} (${reason})`;
+  return { kind, reason, message, mayBeApplied, metadata, retryAfter };
+}
+
+/** Returns why the result of a renewal has no claim. */
+export function renewalFailure(response: RenewResponse, at: number, server: string): Failure | undefined {
+  const result = response.results?.[at];
+  if (result?.claim?.lease || result?.claim?.waiting) return undefined;
+  return result?.refused ? decodeFailure(result.refused, server) : unknown("fault", `${server} sent an unknown result`);
+}
+
+export const isFault = ({ kind }: Failure) => kind !== "refusal" && kind !== "rejection";
+
+const ERRORS: Record<string, typeof LeaseholdError> = {
+  HELD: HeldError,
+  WAIT_OVER: HeldError,
+  IN_LOCK_DELAY: HeldError,
+  STALE_TOKEN: LeaseLostError,
+  BELOW_FLOOR: LeaseLostError,
+  VERSION_MISMATCH: VersionMismatchError,
+};
+
+export function toError(failure: Failure): LeaseholdError {
+  const Class = isFault(failure) ? UnavailableError : (ERRORS[failure.reason] ?? LeaseholdError);
+  return new Class(failure.reason, failure.message, failure.metadata);
+}

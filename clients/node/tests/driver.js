@@ -1,0 +1,102 @@
+// Lets the suite in tests/conformance use the library. The README there describes the protocol.
+
+import os from "node:os";
+import { createInterface } from "node:readline";
+import { Client, LeaseholdError, LeaseLostError, Store, UnavailableError } from "leasehold-client";
+
+const { uptime } = os;
+let suspended = 0;
+os.uptime = () => uptime() + suspended / 1000;
+
+const logger = { warn: (line) => console.error("WARN", line), error: (line) => console.error("ERROR", line) };
+const client = new Client({ logger });
+const store = process.env.LEASEHOLD_STORE && new Store({ logger });
+const leases = new Map();
+const controllers = new Map();
+
+const write = (message) => console.log(JSON.stringify(message));
+const remaining = (lease) => Math.floor(lease.remaining());
+
+function describe(error) {
+  if (error.name === "AbortError") return { error: "CANCELLED", message: error.message };
+  if (!(error instanceof LeaseholdError)) throw error;
+  return { error: error instanceof LeaseLostError ? "LOST" : error.reason, message: error.message };
+}
+
+function options({ ttl, wait, shared, slots, notice, note, ...request }) {
+  const renamed = { lockDelay: request.lock_delay, holdAtLeast: request.hold_at_least, maxHold: request.max_hold };
+  return { ttl, wait: wait < 0 ? Infinity : wait, shared, slots, notice, note, ...renamed };
+}
+
+async function observe({ id: of, resource }) {
+  while (true) {
+    try {
+      for await (const holder of client.observe(resource)) {
+        write({ event: "leader", of, token: holder ? `${holder.token}` : null, note: holder?.note ?? null });
+      }
+    } catch (error) {
+      write({ event: error instanceof UnavailableError ? "unavailable" : "failed", of, ...describe(error) });
+      if (!(error instanceof UnavailableError)) return;
+    }
+  }
+}
+
+const operations = {
+  async acquire(request) {
+    const { id: of } = request;
+    const { signal } = controllers.set(of, new AbortController()).get(of);
+    const lease = await client.acquire(request.resource, { ...options(request), signal });
+    leases.set(of, lease);
+    lease.signal.addEventListener("abort", () => write({ event: "notice", of, remaining: remaining(lease) }));
+    lease.lost.then(() => write({ event: "lost", of }));
+    return {
+      token: `${lease.token}`,
+      fenced_as: lease.fencedAs,
+      slot: lease.slot ?? null,
+      remaining: remaining(lease),
+    };
+  },
+  async acquire_all(request) {
+    const set = await client.acquireAll(request.resources, options(request));
+    return { tokens: set.leases.map((lease) => `${lease.token}`) };
+  },
+  list: async ({ prefix }) => ({ resources: (await client.list(prefix)).map((it) => it.resource) }),
+  should_stop: (_, lease) => ({ should_stop: lease.signal.aborted }),
+  check(_, lease) {
+    lease.check();
+    return { remaining: remaining(lease) };
+  },
+  cancel: ({ of }) => controllers.get(of).abort(),
+  release: (_, lease) => lease.release(),
+  abandon: (_, lease) => lease.abandon(),
+  set_note: ({ note }, lease) => lease.setNote(note),
+  async increment(_, lease) {
+    const data = store.fenced(lease);
+    const value = Number((await data.get("counter"))?.value ?? 0) + 1;
+    await data.put("counter", `${value}`);
+    return { value };
+  },
+  observe: (request) => void observe(request),
+  stats() {
+    const { failedRenewals, waitTime, minRemaining, ...stats } = client.stats();
+    const least = minRemaining === undefined ? null : Math.floor(minRemaining);
+    return { ...stats, failed_renewals: failedRenewals, wait_time: Math.floor(waitTime), min_remaining: least };
+  },
+  suspend({ duration }) {
+    suspended += duration;
+  },
+  close: () => client.close(),
+};
+
+async function answer(request) {
+  try {
+    write({ id: request.id, ...(await operations[request.op](request, leases.get(request.of))) });
+  } catch (error) {
+    write({ id: request.id, ...describe(error) });
+  }
+  if (request.op === "close") process.exit(0);
+}
+
+createInterface({ input: process.stdin })
+  .on("line", (line) => answer(JSON.parse(line)))
+  .on("close", () => process.exit(0));

@@ -1,0 +1,92 @@
+import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
+import { describe } from "node:test";
+import { promisify } from "node:util";
+import { LeaseLostError, Store, UnavailableError, VersionMismatchError } from "leasehold-client";
+import { TestCluster } from "leasehold-client/testing";
+import { test } from "./support.js";
+
+describe("the store", { concurrency: 4 }, () => {
+  test("a write applies all its mutations or none", async ({ client, store }) => {
+    const lease = await client.acquire("a");
+    const data = store.fenced(lease);
+    const gone = { op: "put", key: "gone", value: new Uint8Array([0, 255]) };
+    const empty = { op: "put", key: "empty", value: "", expectedVersion: 0 };
+    const version = await data.write([gone, empty]);
+    assert.deepEqual([...(await data.get("gone")).value], [0, 255]);
+    await data.delete("gone", { expectedVersion: version });
+    await assert.rejects(data.write([gone, empty]), VersionMismatchError);
+    assert.deepEqual(await store.list("a"), [{ key: "empty", value: Buffer.alloc(0), version, token: lease.token }]);
+  });
+
+  test("concurrent writes are applied in the order of their calls, and a list has all pages", async ({
+    client,
+    store,
+  }) => {
+    const lease = await client.acquire("a");
+    await Promise.all([..."abcdefgh"].map((letter) => store.fenced(lease).append("log", letter)));
+    await store.fenced(lease).write(Array.from({ length: 1000 }, (_, n) => ({ op: "put", key: `k${n}`, value: "" })));
+    const entries = await store.fenced(lease).list();
+    assert.deepEqual([entries.length, `${entries.at(-1).value}`], [1001, "abcdefgh"]);
+  });
+
+  test("a write whose response is lost is applied once", async ({ client }, viaProxy) => {
+    const [proxy, store] = await viaProxy(Store);
+    const lease = await client.acquire("a");
+    let drops = 1;
+    proxy.edit = (response) => (response.includes("revision") && drops-- > 0 ? null : response);
+    await store.fenced(lease).append("log", "x");
+    assert.equal(drops, -1);
+
+    // A grant has no sequence numbers, so its write is not retried.
+    drops = 1;
+    await assert.rejects(store.fenced(lease.grant()).append("log", "x"), UnavailableError);
+    assert.equal(`${(await store.get("a", "log")).value}`, "xx");
+  });
+
+  test("a refused retry does not claim that the data is unchanged", async (cluster, viaProxy) => {
+    const [proxy, store] = await viaProxy(Store);
+    const lease = await cluster.client.acquire("a");
+    let takenOver;
+    proxy.edit = async (response) => {
+      if (!response.includes("revision")) return response;
+      takenOver ??= cluster.takeOver("a");
+      await takenOver;
+      return null;
+    };
+    await assert.rejects(store.fenced(lease).put("k", "v"), { name: "UnavailableError", message: /may have been/ });
+    assert.throws(() => lease.check(), { reason: "STALE_TOKEN" });
+  });
+
+  test("stores with different databases are refused, but a dead one is not", async ({ env }) => {
+    const other = await TestCluster.start();
+    const beside = (address) => new Store({ env: {}, stores: [address, env.LEASEHOLD_STORE] }).get("a", "k");
+    await assert.rejects(beside(other.env.LEASEHOLD_STORE), { reason: "WRONG_DATABASE" }).finally(() => other.close());
+    assert.equal(await beside("127.0.0.1:1"), undefined);
+  });
+
+  test("once records only work that has returned", async ({ client, store }) => {
+    const data = store.fenced(await client.acquire("a"));
+    await assert.rejects(
+      data.once("monday", () => JSON.parse("")),
+      SyntaxError,
+    );
+    assert.deepEqual([await data.once("monday", () => {}), await data.once("monday", assert.fail)], [true, false]);
+  });
+
+  test("a grant carries the token and the kind to another process", async ({ client, store, env }) => {
+    const reader = store.fenced(JSON.parse(JSON.stringify((await client.acquire("book", { shared: true })).grant())));
+    assert.equal(await reader.get("k"), undefined);
+    await assert.rejects(reader.put("k", "v"), /the lease is shared/);
+
+    const program = `import { Store, grantFromEnv } from "leasehold-client";
+      await new Store().fenced(grantFromEnv()).put("k", "v");
+      console.log(JSON.stringify(grantFromEnv()));`;
+    const command = ["lock", "pool", "--slots", "2", "--", process.execPath, "--input-type=module", "--eval", program];
+    const options = { env, cwd: new URL(".", import.meta.url) };
+    const grant = JSON.parse((await promisify(execFile)(process.env.LEASEHOLD_BINARY, command, options)).stdout);
+    assert.equal((await store.get("pool#0", "k")).token, grant.token);
+    await store.fenced(await client.acquire("pool", { slots: 2 })).write([]);
+    await assert.rejects(store.fenced(grant).put("k", "late"), LeaseLostError);
+  });
+});

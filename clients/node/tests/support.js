@@ -1,0 +1,80 @@
+import { once } from "node:events";
+import { connect, createServer } from "node:net";
+import { test as nodeTest } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { Client } from "leasehold-client";
+import { TestCluster } from "leasehold-client/testing";
+
+export const HOUR = 3_600_000;
+/** A lease with this ttl survives a stall of the machine for two seconds. */
+export const TTL = 6000;
+
+/**
+ * Declares a test with a cluster of its own. `body` gets the cluster, and `viaProxy`, which returns a proxy and a client
+ * or store behind it.
+ */
+export function test(name, body) {
+  nodeTest(name, { timeout: 120_000 }, async () => {
+    const cleanups = [];
+    const cluster = await TestCluster.start();
+    async function viaProxy(Class = Client, config = {}, copies = 1) {
+      const proxy = await startProxy(cluster.env[Class === Client ? "LEASEHOLD_ENDPOINTS" : "LEASEHOLD_STORE"]);
+      const client = new Class({
+        env: {},
+        endpoints: Array(copies).fill(proxy.address),
+        stores: [proxy.address],
+        ...config,
+      });
+      cleanups.push(async () => {
+        proxy.edit = (response) => response;
+        await client.close();
+        proxy.close();
+      });
+      return [proxy, client];
+    }
+    try {
+      await body(cluster, viaProxy);
+    } finally {
+      await Promise.allSettled(cleanups.map((cleanup) => cleanup()));
+      await cluster.close();
+    }
+  });
+}
+
+export async function until(condition) {
+  for (let round = 0; !(await condition()); round++) {
+    if (round === 6000) throw new Error(`waited a minute for ${condition}`);
+    await sleep(10);
+  }
+}
+
+/** Waits until a renewal has extended the lease. It fails if the lease gets a stop notice first. */
+export async function untilRenewed(lease) {
+  const validUntil = () => performance.now() + lease.remaining();
+  const before = validUntil();
+  await until(() => lease.signal.aborted || validUntil() > before + 500);
+  lease.signal.throwIfAborted();
+}
+
+/**
+ * A TCP proxy. `edit` gets each response and the number of its connection, from 1. The connection is closed if `edit`
+ * returns `null`, or if `drops` returns true for a request.
+ */
+async function startProxy(target) {
+  const proxy = { accepted: 0, open: 0, drops: () => false, edit: (response) => response, close: () => server.close() };
+  const server = createServer((client) => {
+    const [number, node] = [++proxy.accepted, connect(Number(target.split(":")[1]), "127.0.0.1")];
+    proxy.open++;
+    client.on("close", () => proxy.open--);
+    client.on("data", (request) => (proxy.drops(`${request}`) ? client.destroy() : node.write(request)));
+    node.setEncoding("latin1").on("data", async (response) => {
+      const edited = await proxy.edit(response, number);
+      if (edited === null) client.destroy();
+      else client.write(edited, "latin1");
+    });
+    for (const socket of [client, node])
+      socket.on("error", () => {}).on("close", () => [client.destroy(), node.destroy()]);
+  });
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  return Object.assign(proxy, { address: `127.0.0.1:${server.address().port}` });
+}
