@@ -1,6 +1,6 @@
 """An mdBook preprocessor for links that leave docs/. They work in the repository, but would be broken in the book.
 
-The READMEs of the Python and Go libraries become chapters. A link to any other file becomes its text and its path.
+The READMEs of the client libraries become chapters. A link to any other file becomes its text and its path.
 """
 
 import json
@@ -10,7 +10,7 @@ import sys
 from pathlib import Path
 
 DOCS = Path(__file__).resolve().parent
-README_OF_CHAPTER = {DOCS / f"{language}.md": DOCS.parent / "clients" / language / "README.md" for language in ("python", "go")}
+README_OF_CHAPTER = {DOCS / f"{language}.md": DOCS.parent / "clients" / language / "README.md" for language in ("python", "java", "node", "go")}
 CHAPTER_OF_README = {readme: chapter for chapter, readme in README_OF_CHAPTER.items()}
 CODE_BLOCK_OR_LINK = re.compile(r"```.*?```|\[(?P<text>[^\[\]]+)\]\((?!https?:)(?P<file>[^)#]+)(?P<anchor>[^)]*)\)", re.DOTALL)
 

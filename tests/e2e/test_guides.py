@@ -1,6 +1,6 @@
 """Runs the examples for HTTP/JSON, for plain gRPC and for shards, exactly as the documents have them.
 
-Needs curl, jq, openssl, Node and buf. The libraries for Go and Python run their own examples.
+Needs curl, jq, openssl and buf. The guides of the client libraries have their own tests.
 """
 
 import os
@@ -96,19 +96,6 @@ def test_the_curl_script_survives_a_paused_node_and_stops_after_a_loss_or_a_sign
     outcome = in_first_step("silent", lambda _: first.send_signal(signal.SIGSTOP))
     first.send_signal(signal.SIGCONT)
     assert outcome == (0, ["1", "2", "3"]) and is_free(cluster), f"with a silent node: {outcome}"
-
-
-def test_the_nodejs_example_handles_a_dead_node_a_held_resource_and_a_stale_token(directory, cluster):
-    (directory / "report.mjs").write_text(block("http.md", "// report.mjs"))
-    environment = cluster.environment() | {"LEASEHOLD_ENDPOINTS": ",".join(["127.0.0.1:2", *cluster.endpoints])}
-    program = ["node", directory / "report.mjs"]
-    run(*program, env=environment)
-    assert cluster.run("data", "get", "jobs/report", "progress").strip() == "step 3" and is_free(cluster), "not done"
-    rival = attempt(LEASEHOLD, "lock", "jobs/report", "--", *program, env=environment)
-    assert rival.returncode == 1 and "is held by" in rival.stderr, rival.stderr
-    cluster.run("data", "put", "jobs/report", "progress", "later", "--token", 1 << 62)
-    late = attempt(*program, env=environment)
-    assert late.returncode == 1 and str(1 << 62) in late.stderr and is_free(cluster), late.stderr
 
 
 def test_cargo_shards_prints_the_documented_output_without_rebuilding_libraries():

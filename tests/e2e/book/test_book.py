@@ -26,6 +26,8 @@ REASON_SOURCES = {
     "crates/admin/src/inspector/findings/*.rs": r"[(,]\s*",
     "crates/cli/src/**/*.rs": r"::new\(\s*[\w:]+,\s*|NESTED_LOCK: &str = ",
     "clients/go/*.go": r"newError\(",
+    "clients/java/src/main/java/leasehold/client/*.java": r"Kind\.\w+,\s*|Exception\(",
+    "clients/node/src/*.ts": r'Error\(|"(?:fault|refusal|rejection)", |reason: ',
     "clients/python/src/error.rs": r", ",
 }
 
