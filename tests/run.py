@@ -33,7 +33,7 @@ LINES_AFTER_FAILURE = 80
 RUST_DRIVER = "cargo build --locked --workspace --example conformance-driver"
 BUILDS = {"debug": RUST_DRIVER, "release": f"cargo build --locked --release --package=leasehold {TOOLS}"}
 GO_DRIVER = "cd clients/go && CGO_ENABLED=1 CC=gcc GOFLAGS=-race go build -o ../../target/go-driver ./internal/driver"
-WHEEL = "clients/python/test build"
+WHEEL, JARS, NPM_PACKAGE = (f"clients/{language}/test build" for language in ("python", "java", "node"))
 # This build reuses the libraries of the quick tests, and does not overwrite their binary.
 PORTABLE = (
     "cargo test --locked --package=leasehold --test all --features=test-build,portable,leasehold-testkit/portable "
@@ -168,7 +168,7 @@ def measuring_suites():
         Suite("cost", "target/release/leasehold-cost check", tools="valgrind strace", binaries="leasehold leasehold-cost"),
         Suite("memory", "pytest tests/e2e/test_memory.py"),
         Suite("log-burst", None, "tests/e2e/log-burst", binaries=""),
-        Suite("benchmarks", None, "tests/comparison/brief", tools="go ip postgresql", binaries="leasehold leasehold-sim", needs=(WHEEL,)),
+        Suite("benchmarks", None, "tests/comparison/brief", tools="go ip java node postgresql", binaries="leasehold leasehold-sim", needs=(WHEEL,)),
     ]
 
 
@@ -180,13 +180,15 @@ def chaos(name, command, long, minimums):
 def timed_suites(seed):
     """The suites that check timeouts. They run one at a time."""
 
-    def conformance(name, driver, build, tools=""):
-        minimums = {"scenarios": 64, "leases": 11_000, "rival_attempts": 200}
-        return Suite(f"conformance-{name}", f"tests/conformance/run.py JSON -- {driver}", None, minimums, gate=True, tools=tools, needs=(build,))
+    def conformance(name, driver, build, tools="", options=""):
+        minimums = {"scenarios": 51 if "--without-shards" in options else 66, "leases": 11_000, "rival_attempts": 200}
+        command = f"tests/conformance/run.py {options} JSON -- {driver}"
+        return Suite(f"conformance-{name}", command, None, minimums, gate=True, tools=tools, needs=(build,))
 
     # `grep` fails unless both filters match a test.
     sequences = "cargo test --locked --workspace --test all -- procedures:: elections:: | tee -a /dev/stderr | grep -c 'ok. [1-9]' | grep -x 2"
     drivers = "target/python-client/bin/python clients/python/tests/drivers"
+    java, node = "tests/conformance/drivers/java", "target/node/bin/node clients/node/tests/driver.js"
     shards = (
         f"tests/conformance/shards.py target/debug/examples/conformance-driver target/go-driver '{drivers}/blocking.py' '{drivers}/asynchronous.py'"
     )
@@ -195,6 +197,18 @@ def timed_suites(seed):
         conformance("go", "target/go-driver", GO_DRIVER, "go"),
         conformance("python", f"{drivers}/blocking.py", WHEEL),
         conformance("asyncio", f"{drivers}/asynchronous.py", WHEEL),
+        # A JVM needs a second of CPU time to start, and more for its first TLS handshakes.
+        conformance("java", java, JARS, "java", "--without-shards --jobs 8"),
+        conformance("node", node, NPM_PACKAGE, "node", "--without-shards"),
+        Suite(
+            "counter",
+            f"tests/conformance/counter.py target/debug/examples/conformance-driver target/go-driver '{drivers}/blocking.py' {java} '{node}'",
+            None,
+            {"drivers": 5, "losses": 5, "increments": 50},
+            gate=True,
+            tools="go java node",
+            needs=(RUST_DRIVER, GO_DRIVER, WHEEL, JARS, NPM_PACKAGE),
+        ),
         Suite(
             "shards",
             f"TMPDIR=/dev/shm {shards} --work count",
@@ -203,7 +217,7 @@ def timed_suites(seed):
             tools="go",
             needs=(RUST_DRIVER, GO_DRIVER, WHEEL),
         ),
-        Suite("conformance-mutations", "tests/conformance/mutations.py", None, {"planted_bugs_noticed": 59}, tools="go", needs=(GO_DRIVER,)),
+        Suite("conformance-mutations", "tests/conformance/mutations.py", None, {"planted_bugs_noticed": 62}, tools="go", needs=(GO_DRIVER,)),
         # As on a Mac, `sh` is bash. `grep` fails if the filters match no tests.
         Suite(
             "portable",
@@ -242,13 +256,18 @@ def waiting_suites(seed):
         Suite("privileged", "cargo test --locked --workspace --tests -- --ignored --skip engines::postgres::", binaries=""),
         Suite("demo", '"$LEASEHOLD_BINARY" demo'),
         Suite("book", "pytest tests/e2e/book", gate=True, tools="mdbook"),
-        Suite("guides", "pytest tests/e2e/test_guides.py", tools="curl jq node openssl"),
+        Suite("guides", "pytest tests/e2e/test_guides.py", tools="curl jq openssl"),
         Suite("python", 'clients/python/test "$LEASEHOLD_BINARY"', gate=True, tools="postgresql", needs=(WHEEL,)),
         Suite("go", 'clients/go/test "$LEASEHOLD_BINARY"', gate=True, tools="go", needs=(GO_DRIVER,)),
+        Suite("java", 'clients/java/test "$LEASEHOLD_BINARY"', gate=True, tools="java openssl", needs=(JARS,)),
+        Suite("node", 'clients/node/test "$LEASEHOLD_BINARY"', gate=True, tools="node", needs=(NPM_PACKAGE,)),
+        Suite("library-guides", "pytest tests/e2e/test_library_guides.py", gate=True, tools="java node postgresql", needs=(JARS, NPM_PACKAGE)),
         Suite("monitoring", "pytest tests/e2e/monitoring", tools="prometheus"),
         chaos("power-cuts", "power", f"power --seed {seed}", {"power_cuts": 100, "controls_that_lost_something": 2}),
         Suite("compose", "pytest tests/e2e/test_compose.py", tools="docker compose", needs=("deploy/build-image.sh",)),
-        Suite("packages", "pytest tests/e2e/packages", tools="curl docker go helm ip jq mandoc openssl rpm systemd", needs=("deploy/release",)),
+        Suite(
+            "packages", "pytest tests/e2e/packages", tools="curl docker go helm ip java jq mandoc node openssl rpm systemd", needs=("deploy/release",)
+        ),
         Suite("web-ui", "pytest tests/e2e/web_ui", tools="chromium ip"),
         # In parallel, because many of its tests wait for a timeout of the store.
         Suite("postgresql", "pytest tests/e2e/postgresql -n 8", gate=True, tools="postgresql pgbouncer openssl ps"),
@@ -308,7 +327,7 @@ def build(suites, profile, only_prepare):
     if binaries and not (only_prepare and profile == "debug"):
         require(BUILDS[profile] + "".join(f" --bin={name}" for name in sorted(binaries)))
     if only_prepare:
-        needs &= {GO_DRIVER, WHEEL}
+        needs &= {GO_DRIVER, WHEEL, JARS, NPM_PACKAGE}
     elif "docker" in tools:
         start_docker()
     for command in sorted(needs):

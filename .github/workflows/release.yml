@@ -47,8 +47,25 @@ jobs:
             !target/dist/SHA256SUMS
           if-no-files-found: error
 
+  libraries:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+        with: { persist-credentials: false }
+      - uses: mamba-org/setup-micromamba@v2
+        with: { init-shell: none }
+      - run: sudo env "PATH=$PATH" "TAG=$GITHUB_REF_NAME" sh -ec 'tests/install java node; deploy/release java node'
+      - uses: actions/upload-artifact@v4
+        with:
+          name: dist-libraries
+          path: |
+            target/dist/*
+            !target/dist/SHA256SUMS
+          if-no-files-found: error
+
   draft:
-    needs: [ci, full, build]
+    needs: [ci, full, build, libraries]
     runs-on: ubuntu-24.04
     permissions:
       contents: write

@@ -6,9 +6,9 @@ usage: tests/comparison/clients.py [--rounds N] [--pairs N] [--brief] [--data-di
 The libraries take turns, so that a change of the machine's load hits all of them. Each has a program in `pairs`. It
 reads a count from each line of its input, runs that many pairs, and prints their nanoseconds in one line.
 
-Prints the medians as a Markdown table. Fails if Python or Go need more than 1.5 times as long as Rust.
+Prints the medians as a Markdown table. Fails if another library of Leasehold needs more than 1.5 times as long as Rust.
 
-Needs: Linux, cargo, Go 1.24 in the PATH, and Debian's redis-server and zookeeper.
+Needs: Linux, cargo, Go 1.24 in the PATH, `tests/install java node`, and Debian's redis-server and zookeeper.
 """
 
 import argparse
@@ -24,6 +24,8 @@ from testkit import ROOT, Cluster, Failure, run, run_script, temporary_directory
 HERE = Path(__file__).resolve().parent
 PYTHON = ROOT / "target" / "python-client" / "bin" / "python"
 RUST, GO = HERE / "target" / "release" / "leasehold-pairs", HERE / "target" / "go-pairs"
+JAVA = ["java", "-classpath", f"{ROOT}/clients/java/target/classes:/usr/share/java/gson.jar", HERE / "pairs" / "Pairs.java"]
+NODE = [ROOT / "target" / "node" / "bin" / "node", HERE / "pairs" / "pairs.mjs"]
 RATIO_MAX = 1.5
 
 
@@ -34,7 +36,8 @@ def build():
     log_progress("building")
     run("cargo", "build", "--release", "--locked", "-p", "leasehold-pairs", cwd=HERE)
     run("go", "build", "-o", GO, HERE / "pairs" / "pairs.go", cwd=ROOT / "clients" / "go")
-    run(ROOT / "clients" / "python" / "test", "build")
+    for language in "python", "java", "node":
+        run(ROOT / "clients" / language / "test", "build")
     run(PYTHON, "-m", "pip", "install", "redis==8.2.1", "kazoo==2.11.0")
 
 
@@ -53,8 +56,8 @@ def measure(commands, environment, rounds, pairs):
     log_progress("warming up")
     times = {program: [] for program in programs}
     for program in programs:
-        # ZooKeeper needs thousands of requests as a JIT warm-up.
-        turn(program, 3000 if "kazoo" in program.args else 200)
+        # ZooKeeper, Java and Node need thousands of requests as a JIT warm-up.
+        turn(program, 10_000 if "kazoo" in program.args or program.args in (JAVA, NODE) else 200)
     log_progress("measuring")
     for number in range(rounds):
         first = number % len(programs)
@@ -89,6 +92,8 @@ def main():
             ("Python, blocking", ours, "yes", [*python, "blocking"]),
             ("Python, asyncio", ours, "yes", [*python, "asyncio"]),
             ("Go", ours, "yes", [GO]),
+            ("Java", ours, "yes", JAVA),
+            ("Node", ours, "yes", NODE),
             ("kazoo", f"{zookeeper.version()}, 3 nodes", "yes", [*python, "kazoo", *zookeeper.endpoints]),
             ("redis-py", f"{redis.version()}, 1 node", "yes", [*python, "redis", synced]),
             ("redis-py", f"{redis.version()}, 1 node", "no", [*python, "redis", unsynced]),

@@ -67,7 +67,7 @@ def test_the_chart_and_the_compose_files_use_the_released_image():
     assert image == f"leasehold:{version}", f"{image} has the version {version}"
     compose = release_file("docker-compose.yml").read_text() + release_file("docker-compose.tls.yml").read_text()
     assert not re.search(r"^ *build:", compose, re.M), "a compose file needs the sources"
-    for text in [compose, run("helm", "template", release_file("*.tgz"))]:
+    for text in [compose, run("helm", "template", release_file("leasehold-[0-9]*.tgz"))]:
         named = set(re.findall(r"^[ -]*image: \"?([^\s\"]+)", text, re.M))
         assert named == {image}, f"expected only {image}, but found {named}"
 
@@ -77,6 +77,10 @@ def test_library_packages_include_licences_and_work_without_the_repository(direc
     names = zipfile.ZipFile(release_file("*-abi3-manylinux*.whl")).namelist()
     assert any(name.endswith("/LICENSE-MIT") for name in names), names
     assert "/LICENSE-MIT\n" in run("tar", "-tf", release_file("leasehold_client-*.tar.gz")), "the sdist has no licence"
+    # The suite `library-guides` installs and tests these two.
+    assert "META-INF/LICENSE-MIT" in zipfile.ZipFile(release_file("leasehold-client-*[0-9].jar")).namelist(), "the jar has no licence"
+    assert "/LICENSE-MIT\n" in run("tar", "-tf", release_file("leasehold-client-*.tgz")), "the npm package has no licence"
+    assert all(release_file(f"leasehold-client-*{end}") for end in ("-sources.jar", "-javadoc.jar", ".pom"))
     run("tar", "-xf", release_file("leasehold-go-*"), "--strip-components=1", cwd=directory)
     assert (directory / "LICENSE-MIT").exists(), "the Go module has no licence"
     run("go", "list", "-deps", "./...", cwd=directory)
