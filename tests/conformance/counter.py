@@ -8,7 +8,6 @@ Each driver is one worker. The workers take turns, because they all acquire the 
 
 import argparse
 import json
-import os
 import shlex
 import signal
 import threading
@@ -19,7 +18,7 @@ from pathlib import Path
 
 import testkit
 from cluster import WAIT_TIMEOUT, wait_for
-from driver import FOREVER, expect
+from driver import FOREVER, clear_environment, expect
 from relay import REQUESTS, Relay
 from scenarios import kill_leader, silence_next_node
 from testbed import Testbed, in_background
@@ -145,8 +144,7 @@ def main():
     options = parser.parse_args()
     if len(options.drivers) < 2:
         parser.error("got 1 driver; give at least 2, or the same one twice")
-    for name in [name for name in os.environ if name.startswith("LEASEHOLD_")]:
-        del os.environ[name]
+    clear_environment()
     # The directory's context exits first, because after a failure it prints the logs of the processes that still run.
     with ExitStack() as stack, testkit.temporary_directory() as directory:
         testbed = Testbed(stack, directory / "counter", options.leasehold, options.drivers[0], size=3, has_store=True)

@@ -30,6 +30,12 @@ def expect(is_true, complaint):
         raise Failure(complaint)
 
 
+def clear_environment():
+    """Removes the user's LEASEHOLD_* variables, because the drivers, the servers and the CLI would inherit them."""
+    for name in [name for name in os.environ if name.startswith("LEASEHOLD_")]:
+        del os.environ[name]
+
+
 def environment(variables):
     """The environment of a driver. `variables` are named without LEASEHOLD_."""
     return os.environ | {f"LEASEHOLD_{key}": str(value) for key, value in variables.items()}

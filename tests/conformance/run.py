@@ -21,7 +21,7 @@ import store_scenarios  # noqa: F401, because it adds to SCENARIOS
 import testkit
 import upgrade_scenarios  # noqa: F401, because it adds to SCENARIOS
 import waiter_scenarios  # noqa: F401, because it adds to SCENARIOS
-from driver import expect
+from driver import clear_environment, expect
 from scenarios import SCENARIOS
 from testbed import Testbed, in_background
 from testkit import Failure
@@ -95,8 +95,7 @@ def parse_options():
 
 def main():
     options, began = parse_options(), time.monotonic()
-    for name in [name for name in os.environ if name.startswith("LEASEHOLD_")]:
-        del os.environ[name]
+    clear_environment()
     skipped = [it for it in options.only if not options.has_shards and it.run.__module__ == shard_scenarios.__name__]
     if skipped:
         print(f"skipped, because they need shards: {','.join(str(it.number) for it in skipped)}", flush=True)

@@ -22,7 +22,7 @@ from pathlib import Path
 
 import testkit
 from cluster import WAIT_TIMEOUT, wait_for
-from driver import HOUR, TTL, expect
+from driver import HOUR, TTL, clear_environment, expect
 from group import Group, shares
 from scenarios import kill_leader
 from testbed import Testbed
@@ -194,8 +194,7 @@ def main():
     options = parser.parse_args()
     if not 2 <= options.workers < options.shards:
         parser.error(f"got {options.workers} workers; use at least 2, and fewer than the {options.shards} shards")
-    for name in [name for name in os.environ if name.startswith("LEASEHOLD_")]:
-        del os.environ[name]
+    clear_environment()
     # The directory's context exits first, because after a failure it prints the logs of the processes that still run.
     with ExitStack() as stack, testkit.temporary_directory() as directory:
         has_store = options.work == "count"

@@ -2,10 +2,9 @@ import { Call, type CallOptions, Cluster } from "./call.js";
 import { HOUR } from "./checks.js";
 import { monotonic, Pauses, TICK, within } from "./clock.js";
 import type { Settings } from "./config.js";
-import { closed } from "./errors.js";
 import { Limiter } from "./limiter.js";
 import type { Endpoint, Outcome } from "./transport.js";
-import { CLOSED, type Failure, LEASE_SERVICE, notApplied, type RenewResponse } from "./wire.js";
+import { CLOSED, type Failure, LEASE_SERVICE, notApplied, type RenewResponse, toError } from "./wire.js";
 
 const STATUS = "/leasehold.lease.v1.ClusterService/Status";
 const SURVEY_INTERVAL = 60_000;
@@ -43,9 +42,13 @@ export class Context {
     this.cluster.transport.clusterId = settings.clusterId;
   }
 
+  checkOpen(): void {
+    if (this.isClosed) throw toError(CLOSED);
+  }
+
   /** Returns a call of the lease service, which is not started yet. Closing the client aborts it. */
   call<T>(method: string, options: Omit<CallOptions<T>, "path">): Call<T> {
-    if (this.isClosed) throw closed();
+    this.checkOpen();
     const call = new Call(this.cluster, { path: method === STATUS ? method : LEASE_SERVICE + method, ...options });
     this.#calls.add(call);
     void call.outcome.then(() => this.#calls.delete(call));

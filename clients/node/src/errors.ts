@@ -40,5 +40,4 @@ export class VersionMismatchError extends LeaseholdError {
   override name = "VersionMismatchError";
 }
 
-export const closed = () => new LeaseholdError("CLOSED", "the client is closed");
 export const outcomeUnknown = (message: string) => new UnavailableError("OUTCOME_UNKNOWN", message);

@@ -2,7 +2,6 @@ import { ATTEMPT_MAX, backoff, HEDGE_MAX } from "./call.js";
 import type { Claim } from "./claim.js";
 import { after, now, TICK } from "./clock.js";
 import type { Context } from "./context.js";
-import { closed } from "./errors.js";
 import { type Endpoint, silence } from "./transport.js";
 import { encodeDuration, LEASE_SERVICE, type RenewResponse, renewalFailure } from "./wire.js";
 
@@ -48,7 +47,7 @@ export class Renewer {
   }
 
   add(claim: Claim): void {
-    if (this.#context.isClosed) throw closed();
+    this.#context.checkOpen();
     if (this.schedules.size === 0) this.#context.pauses.restart();
     claim.startCauses(this.#context.pauses.total());
     claim.onFinish = () => {
@@ -57,8 +56,9 @@ export class Renewer {
       this.#cancelTimer();
       this.#visitAt = Number.POSITIVE_INFINITY;
     };
-    this.schedules.set(claim, newSchedule(claim));
-    this.#visitBy(newSchedule(claim).sendAt);
+    const schedule = newSchedule(claim);
+    this.schedules.set(claim, schedule);
+    this.#visitBy(schedule.sendAt);
   }
 
   #visitBy(instant: number): void {

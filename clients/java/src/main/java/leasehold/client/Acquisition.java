@@ -152,11 +152,8 @@ final class Acquisition {
       return claim;
     } catch (RuntimeException e) {
       boolean isRefusal = e instanceof LeaseholdException && !(e instanceof UnavailableException);
-      boolean hasNoClaim =
-          isRefusal
-              && call.outcome.join().failure() != null
-              && NO_CLAIM.contains(((LeaseholdException) e).reason());
-      if (call.unsettled() > 0 && !hasNoClaim) {
+      Failure failure = call.outcome.join().failure();
+      if (call.unsettled() > 0 && (failure == null || !NO_CLAIM.contains(failure.reason()))) {
         var cancel = context.canceller.cancel(resource, requestId, true, false);
         if (isRefusal && !context.isClosed) {
           awaitCancellations(List.of(cancel)); // So no attempt is granted after the refusal.

@@ -23,8 +23,8 @@ import leasehold.client.Transport.Lane;
  */
 final class Call {
   private static final long HEDGE_MIN = Clock.SECOND;
-  private static final long HEDGE_MAX = 5 * Clock.SECOND;
-  private static final long ATTEMPT_MAX = 60 * Clock.SECOND;
+  static final long HEDGE_MAX = 5 * Clock.SECOND;
+  static final long ATTEMPT_MAX = 60 * Clock.SECOND;
 
   /** It never completes exceptionally. */
   final CompletableFuture<Outcome> outcome = new CompletableFuture<>();

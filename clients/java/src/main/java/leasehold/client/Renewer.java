@@ -18,8 +18,6 @@ import leasehold.client.Transport.Lane;
 final class Renewer {
   private static final int BATCH_MAX = 1_000;
   private static final long COMMIT_DELAY_MAX = 250 * Clock.MILLISECOND;
-  private static final long HEDGE_MAX = 5 * Clock.SECOND;
-  private static final long ATTEMPT_MAX = 60 * Clock.SECOND;
 
   /** When a lease is renewed next. A response that extends the lease resets it. */
   private static final class Schedule {
@@ -174,7 +172,7 @@ final class Renewer {
       if (schedule.sendAt > now + (isRetry ? 0 : claim.ttl / 12) || !claim.isRenewable(now)) {
         continue;
       }
-      long timeout = min(claim.ttl / 6, HEDGE_MAX);
+      long timeout = min(claim.ttl / 6, Call.HEDGE_MAX);
       long delay = isRetry ? 0 : max(min(schedule.commitDelay(), schedule.dueAt() - now), 0);
       Endpoint previous = isRetry ? schedule.batch.endpoint : null;
       if (isRetry && !schedule.hasFailed) {
@@ -189,7 +187,7 @@ final class Renewer {
       }
       batch.schedules.add(schedule);
       batch.commitDelay = min(batch.commitDelay, delay);
-      batch.limit = max(batch.limit, min(claim.ttl, ATTEMPT_MAX));
+      batch.limit = max(batch.limit, min(claim.ttl, Call.ATTEMPT_MAX));
       schedule.batch = batch;
       schedule.hasFailed = false;
       schedule.sendAt = now + delay + timeout;
