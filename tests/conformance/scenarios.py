@@ -579,6 +579,12 @@ def after_max_hold_a_lease_has_notice_and_is_not_renewed(testbed):
     testbed.stays_held(0, lease)
     lease.send("release").succeeds()
 
+    # Repeat the test, because a library with a coarse boot clock can pass by chance.
+    for number in range(10):
+        lease = driver.acquire(f"asks/{number}", HOUR, max_hold=HOUR // 10)
+        driver.suspend(HOUR // 10)
+        expect(lease.should_stop(), "there is no notice after a suspension for max_hold")
+
     lease = driver.acquire("hangs", max_hold=500)
     lease.wait_for_loss()
     lease.send("release").fails("LOST")

@@ -116,7 +116,7 @@ export class Claim {
   handOver(): boolean {
     const time = now();
     this.isInUse = this.update(time) && !this.#notice && !this.loss;
-    if (this.isInUse) this.renewUntil = time + (this.options.maxHold ?? Number.POSITIVE_INFINITY);
+    if (this.isInUse) this.renewUntil = time + (this.options.maxHold ?? Number.POSITIVE_INFINITY) - RESOLUTION;
     return this.isInUse;
   }
 

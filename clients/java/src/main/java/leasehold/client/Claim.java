@@ -153,7 +153,7 @@ final class Claim {
     remaining(now);
     isInUse = !stopped.isDone();
     if (isInUse && options.maxHold() > 0) {
-      renewUntil = now + options.maxHold();
+      renewUntil = now + options.maxHold() - Clock.RESOLUTION;
     }
     return isInUse;
   }
