@@ -67,4 +67,4 @@ pub use peer::{grpc, transport};
 pub use propose::proposal::{Outcomes, Proposal};
 pub use state_machine::change::{AppliedBatch, Change};
 pub use status::{NodeFailure, NodeStatus, Role};
-pub use watch::{Subscriber, WatchClosed};
+pub use watch::{Publisher, Subscriber, WatchClosed, watch_channel};

@@ -29,7 +29,7 @@ struct State<T> {
 
 /// The sending half of a watch channel.
 #[derive(Debug)]
-pub(crate) struct Publisher<T>(Arc<Channel<T>>);
+pub struct Publisher<T>(Arc<Channel<T>>);
 
 /// The receiving half of a watch channel. Each clone remembers which change it has seen last.
 #[derive(Clone, Debug)]
@@ -39,19 +39,25 @@ pub struct Subscriber<T> {
 }
 
 /// Creates a watch channel with an initial value.
-pub(crate) fn watch_channel<T>(value: T) -> (Publisher<T>, Subscriber<T>) {
+pub fn watch_channel<T>(value: T) -> (Publisher<T>, Subscriber<T>) {
     let state = RwLock::new(State { value, version: 0, is_closed: false });
     let channel = Arc::new(Channel { state, changes: Notify::new() });
     (Publisher(channel.clone()), Subscriber { channel, seen: 0 })
 }
 
 impl<T> Publisher<T> {
-    pub(crate) fn subscribe(&self) -> Subscriber<T> {
+    /// A new receiver, which has seen the current value.
+    pub fn subscribe(&self) -> Subscriber<T> {
         Subscriber { channel: self.0.clone(), seen: self.0.state.read().version }
     }
 
+    /// Whether all receivers were dropped.
+    pub fn is_closed(&self) -> bool {
+        Arc::strong_count(&self.0) == 1
+    }
+
     /// Replaces the value and wakes the receivers.
-    pub(crate) fn send_replace(&self, value: T) {
+    pub fn send_replace(&self, value: T) {
         self.send_if_modified(|current| {
             *current = value;
             true
@@ -59,7 +65,7 @@ impl<T> Publisher<T> {
     }
 
     /// Lets `change` modify the value. Wakes the receivers only if it returns true.
-    pub(crate) fn send_if_modified(&self, change: impl FnOnce(&mut T) -> bool) {
+    pub fn send_if_modified(&self, change: impl FnOnce(&mut T) -> bool) {
         let mut state = self.0.state.write();
         if change(&mut state.value) {
             state.version += 1;

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use leasehold_api::pb::lease::v1::lease_service_server::SERVICE_NAME as SERVICE;
 use leasehold_host::end_health_checks;
+use leasehold_raft::Publisher;
 use leasehold_raft::{Member, Node, NodeStatus, Subscriber};
-use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
@@ -35,7 +35,7 @@ pub(crate) async fn follow(
     node: Node,
     health: HealthReporter,
     stopping: CancellationToken,
-    cluster: watch::Sender<Cluster>,
+    cluster: Publisher<Cluster>,
     recorder: Arc<Recorder>,
 ) {
     let (mut status, mut reported, mut recorded) = (node.watch_status(), None, None);
@@ -71,7 +71,7 @@ pub(crate) async fn follow(
 
 fn publish_status(
     status: &mut Subscriber<NodeStatus>,
-    cluster: &watch::Sender<Cluster>,
+    cluster: &Publisher<Cluster>,
 ) -> ServingStatus {
     let status = status.borrow_and_update();
     cluster.send_if_modified(|current| {

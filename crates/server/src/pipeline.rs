@@ -17,13 +17,13 @@ use leasehold_access::rpcs::{self, Rpc};
 use leasehold_api::Problem;
 use leasehold_core::{Answer, Command, Outcome, Settings};
 use leasehold_host::{Context, Monitor, Protection};
+use leasehold_raft::Subscriber;
 use leasehold_raft::{Node, Proposal};
 use leasehold_types::{
     AccessRefusal, BadField, ClaimAnswer, ClaimState, ConnectionTag, Fault, HIDDEN_NAME, Holder,
     Name, Refusal, RequestId, ResourceName,
 };
 use parking_lot::Mutex;
-use tokio::sync::watch::Receiver;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -96,7 +96,7 @@ pub(crate) struct Pipeline {
     pub(crate) disconnects: Disconnects,
     pub(crate) stopping: CancellationToken,
     pub(crate) protection: Protection,
-    pub(crate) cluster: Receiver<Cluster>,
+    pub(crate) cluster: Subscriber<Cluster>,
     pub(crate) admission: Admission,
     pub(crate) timing: TimingSection,
     /// A watch ends when this node has had no leader for this long.

@@ -10,8 +10,9 @@ use leasehold_host::{
     common_services, max_connections_for_file_limit, supervise,
 };
 use leasehold_limits::table::{CONNECTIONS, MESSAGE_BYTES, STREAMS_PER_CONNECTION};
+use leasehold_raft::watch_channel;
 use leasehold_raft::{Change, Limits, Node, NodeConfig, StartError, grpc};
-use tokio::sync::{broadcast, watch};
+use tokio::sync::broadcast;
 use tokio::task::JoinSet;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic_health::server::{HealthReporter, health_reporter};
@@ -217,7 +218,7 @@ fn pipeline(
     // client tries another node.
     let timeout = config.timing.to_raft_timing().proposal_deadline;
     let (waiting_room, waiting_task) = WaitingRoom::new(node.clone(), timeout);
-    let (cluster_sender, cluster) = watch::channel(Cluster::from(&node.status()));
+    let (cluster_sender, cluster) = watch_channel(Cluster::from(&node.status()));
     let leadership = leadership::follow(
         node.clone(),
         health,

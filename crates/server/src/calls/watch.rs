@@ -19,9 +19,10 @@ use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::{CheckedWatch, Problem, event_to_wire, timestamp_from_ms};
 use leasehold_host::{Context, HeldBytes};
 use leasehold_limits::QuotaPermit;
+use leasehold_raft::Subscriber;
 use leasehold_types::{Event, Fault, Revision, WatchRefusal, split_slot};
 use prost::Message as _;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -113,10 +114,10 @@ struct Cursor {
     /// after that revision.
     next_event: Option<(Revision, NextEvent)>,
     sent_at: Instant,
-    cluster: watch::Receiver<Cluster>,
+    cluster: Subscriber<Cluster>,
     /// The deadline at which the watch ends if there is still no leader.
     gives_up_at: Option<Instant>,
-    reached: watch::Receiver<Revision>,
+    reached: Subscriber<Revision>,
     _permit: QuotaPermit,
 }
 

@@ -25,10 +25,10 @@ use std::pin::pin;
 
 use hashbrown::HashSet;
 use leasehold_api::Problem;
-use leasehold_raft::{AppliedBatch, Change};
+use leasehold_raft::{AppliedBatch, Change, Publisher, watch_channel};
 use leasehold_types::{Event, EventKind, Fault, RequestId, Revision, WatchRefusal};
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
-use tokio::sync::{broadcast, mpsc, oneshot, watch};
+use tokio::sync::{broadcast, mpsc, oneshot};
 
 pub(crate) use next_events::NextEvent;
 use next_events::NextEvents;
@@ -149,7 +149,7 @@ enum Request {
 #[derive(Clone, Debug)]
 pub(crate) struct Hub {
     requests: mpsc::Sender<Request>,
-    reached: watch::Receiver<Revision>,
+    reached: leasehold_raft::Subscriber<Revision>,
 }
 
 /// The hub of a node that is still replaying its log.
@@ -196,7 +196,7 @@ impl Hub {
         replay.catch_up();
         let (state, feed) = (HubState { observer, ..replay.state }, replay.feed);
         let (requests, inbox) = mpsc::channel(REQUESTS_MAX);
-        let (progress, reached) = watch::channel(state.ring.reached());
+        let (progress, reached) = watch_channel(state.ring.reached());
         (Self { requests, reached }, Task { state, feed, inbox, progress })
     }
 
@@ -231,7 +231,7 @@ impl Hub {
     }
 
     /// The latest revision that the hub has received. Changes with every batch.
-    pub(crate) fn reached(&self) -> watch::Receiver<Revision> {
+    pub(crate) fn reached(&self) -> leasehold_raft::Subscriber<Revision> {
         self.reached.clone()
     }
 }
@@ -240,7 +240,7 @@ pub(crate) struct Task {
     state: HubState,
     feed: broadcast::Receiver<Change>,
     inbox: mpsc::Receiver<Request>,
-    progress: watch::Sender<Revision>,
+    progress: Publisher<Revision>,
 }
 
 impl Task {

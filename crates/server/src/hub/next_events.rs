@@ -3,19 +3,19 @@
 
 use std::collections::BTreeMap;
 
+use leasehold_raft::{Publisher, Subscriber, watch_channel};
 use leasehold_types::{Event, Revision};
-use tokio::sync::watch;
 
 /// Below this number of resources, dropped watches are not swept from the index.
 const SWEEP_MIN: usize = 1_024;
 
 /// A notification of a resource's next event. It is `None` until that event, and then holds the
 /// revision just before the event. The watch resumes from there.
-pub(crate) type NextEvent = watch::Receiver<Option<Revision>>;
+pub(crate) type NextEvent = Subscriber<Option<Revision>>;
 
 #[derive(Debug, Default)]
 pub(super) struct NextEvents {
-    by_resource: BTreeMap<String, watch::Sender<Option<Revision>>>,
+    by_resource: BTreeMap<String, Publisher<Option<Revision>>>,
     sweep_at: usize,
 }
 
@@ -25,7 +25,7 @@ impl NextEvents {
             self.by_resource.retain(|_, watches| !watches.is_closed());
             self.sweep_at = self.by_resource.len() * 2;
         }
-        self.by_resource.entry(resource).or_default().subscribe()
+        self.by_resource.entry(resource).or_insert_with(|| watch_channel(None).0).subscribe()
     }
 
     pub(super) fn send(&mut self, event: &Event) {

@@ -39,7 +39,6 @@ use leasehold_types::{
     BadField, ClaimAnswer, ClaimState, Event, EventKind, Fault, HIDDEN_NAME, RequestId,
     ResourceName, Revision,
 };
-use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::{Status, Streaming};
 
@@ -125,7 +124,7 @@ struct Session {
     event_receiver: EventReceiver,
     subscriptions: Subscriptions,
     released_tokens: ReleasedTokens,
-    cluster: watch::Receiver<Cluster>,
+    cluster: leasehold_raft::Subscriber<Cluster>,
     permit: PoolPermit,
     /// The bytes of `attempts` and `released_tokens` already charged to the memory limit.
     overhead: usize,
