@@ -305,12 +305,13 @@ impl Scenario {
 /// Checks that the events are in revision order, and that each resource was granted to all three
 /// holders.
 fn check(events: &[WatchEvent], names: &[String]) -> Outcome<()> {
-    use EventKind::{Granted, Queued, Released};
+    use EventKind::{Disconnected, Granted, Queued, Reconnected, Released};
     if !events.is_sorted_by(|one, next| one.revision < next.revision) {
         return Err(CheckError("the events are not in order".to_owned()));
     }
     let mut of: BTreeMap<&str, Vec<EventKind>> = BTreeMap::new();
-    for event in events {
+    // The test breaks the connections of the waiters, but the nodes may not notice that in time.
+    for event in events.iter().filter(|it| !matches!(kind_of(it), Disconnected | Reconnected)) {
         of.entry(event.resource.as_str()).or_default().push(kind_of(event));
     }
     let expected = [Granted, Queued, Released, Granted, Queued, Released, Granted, Released];

@@ -78,7 +78,7 @@ pub fn burst(size: usize) -> Result<(), CheckError> {
         watches_max: 4,
         sessions_max: 4,
         // The events of one round.
-        events_retained_max: 9 * size + 20,
+        events_retained_max: 11 * size + 20,
         ..NodeLimits::default()
     };
     // One client address may use half of the store's queue.
