@@ -125,9 +125,12 @@ impl LatencyBounds {
         Duration::from_secs(3) + self.commit() * 8 + self.connection() * 3 + self.0.dns_lookup
     }
 
-    fn ttl(self) -> Duration {
-        let ms = self.commit().as_micros().div_ceil(1_000) as u64;
-        Duration::from_millis(ms * 20).max(Duration::from_secs(10))
+    /// If the leader fails, the last two thirds of the ttl must also cover an election and new
+    /// connections.
+    fn ttl(self, does_leader_fail: bool) -> Duration {
+        let failover = (self.commit() * 10 + self.connection() * 5) * u32::from(does_leader_fail);
+        let ttl = (self.commit() * 20).max(Duration::from_secs(10)) + failover;
+        Duration::from_millis(ttl.as_micros().div_ceil(1_000) as u64)
     }
 }
 
@@ -312,11 +315,7 @@ impl Scenario<'_> {
     async fn episode(&mut self, episode: Episode) -> Result<(), Violation> {
         let Episode { slowness, holds, pause, fault } = episode;
         let (began, bounds) = (true_time(), self.bounds_with(slowness.iter().flatten()));
-        // If the leader fails meanwhile, the holder must also connect to other nodes, in the last
-        // two thirds of its ttl.
-        let reconnects = if fault.is_some_and(|(_, hits_leader)| hits_leader) { 5 } else { 0 };
-        let reconnects = Duration::from_millis(bounds.connection().as_millis() as u64) * reconnects;
-        let ttl = bounds.ttl() + reconnects;
+        let ttl = bounds.ttl(fault.is_some_and(|(_, hits_leader)| hits_leader));
         let lease = match holds {
             true => Some(self.acquire(self.holder.clone(), ttl).await?),
             false => None,
