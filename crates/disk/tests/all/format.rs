@@ -1,6 +1,6 @@
 //! Tests that pin the file formats. A change needs a new format version.
 use crate::support::{append, open, segments};
-use leasehold_disk::replace_atomically;
+use leasehold_disk::{BootId, DiskId, Identity, read_checked, replace_atomically};
 use leasehold_fake_disk::FakeDisk;
 
 fn hex(bytes: &[u8]) -> String {
@@ -32,5 +32,20 @@ fn the_atomic_file_format_is_stable() {
     assert_eq!(
         hex(&disk.contents("golden").unwrap()),
         "6c6877686f6c650001000000370c530c07000000000000007069e3f4f1b6fcd07061796c6f6164"
+    );
+}
+
+/// The file `peers` stores the same boot history.
+#[test]
+fn the_identity_format_is_stable() {
+    let disk = FakeDisk::new(1).mount();
+    for (boot, recovered) in [(2, 0x0304), (5, 0x0607)] {
+        let mut identity = Identity::claim(&*disk, DiskId([1; 16]), BootId([boot; 16])).unwrap();
+        identity.opened(&*disk, recovered).unwrap();
+    }
+    assert_eq!(
+        hex(&read_checked(&*disk, "identity").unwrap().unwrap()),
+        "0101010101010101010101010101010102000000000000000505050505050505050505050505050507060000\
+         00000000ba50a84d0403000000000000"
     );
 }

@@ -113,6 +113,8 @@ async fn a_query_is_complete_for_the_time_it_covers_even_after_a_clock_step_and_
     let directory = tempfile::tempdir().unwrap();
     let disk = MachineDisk::open(directory.path()).unwrap();
     history.save(&disk, 1).unwrap();
+    let header = leasehold_disk::read_items(&disk, "history").unwrap().next().unwrap().unwrap();
+    assert_eq!(header[..5], [0x08, 1, 0x10, 0xa0, 0x1f], "the format of a release has changed");
     let restarted = History::new(monitor, 3_600);
     restarted.load(&disk, 2).unwrap();
     restarted.on_change(&end_of(3_000), None);

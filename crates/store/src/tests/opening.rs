@@ -291,3 +291,17 @@ fn a_store_stops_and_cannot_restart_if_its_files_are_rolled_back_while_it_runs()
     let started = open_directory(killed.path(), &options()).map(drop);
     assert!(matches!(started, Err(OpenError::Behind { .. })), "{started:?}");
 }
+
+/// A missing key counts as 0, so the store would not notice a renamed one.
+#[test]
+fn the_keys_of_the_counters_are_stable() {
+    use number::*;
+    assert_eq!(
+        [STORE_ID, COMMITS, WAL_SALT, REVISION, FIRST_REVISION, HIGHEST_TOKEN].join(" "),
+        "store_id commits wal_salt revision first_revision highest_token"
+    );
+    assert_eq!(
+        [FORMAT, FLOOR, MARK_RESETS, HIGHEST_PREFIX_FLOOR, RESTORE_ID, RESTORE_SEQUENCE].join(" "),
+        "format floor mark_resets highest_prefix_floor restore_id restore_sequence"
+    );
+}
