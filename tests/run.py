@@ -33,6 +33,10 @@ LINES_AFTER_FAILURE = 80
 RUST_DRIVER = "cargo build --locked --workspace --example conformance-driver"
 BUILDS = {"debug": RUST_DRIVER, "release": f"cargo build --locked --release --package=leasehold {TOOLS}"}
 GO_DRIVER = "cd clients/go && CGO_ENABLED=1 CC=gcc GOFLAGS=-race go build -o ../../target/go-driver ./internal/driver"
+# The race detector's own memory would hide that of the library.
+PLAIN_GO_DRIVER = "cd clients/go && go build -o ../../target/plain-go-driver ./internal/driver"
+PYTHON_DRIVERS = "target/python-client/bin/python clients/python/tests/drivers"
+JAVA_DRIVER, NODE_DRIVER = "tests/conformance/drivers/java", "target/node/bin/node clients/node/tests/driver.js"
 WHEEL, JARS, NPM_PACKAGE = (f"clients/{language}/test build" for language in ("python", "java", "node"))
 # This build reuses the libraries of the quick tests, and does not overwrite their binary.
 PORTABLE = (
@@ -187,8 +191,7 @@ def timed_suites(seed):
 
     # `grep` fails unless both filters match a test.
     sequences = "cargo test --locked --workspace --test all -- procedures:: elections:: | tee -a /dev/stderr | grep -c 'ok. [1-9]' | grep -x 2"
-    drivers = "target/python-client/bin/python clients/python/tests/drivers"
-    java, node = "tests/conformance/drivers/java", "target/node/bin/node clients/node/tests/driver.js"
+    drivers, java, node = PYTHON_DRIVERS, JAVA_DRIVER, NODE_DRIVER
     shards = (
         f"tests/conformance/shards.py target/debug/examples/conformance-driver target/go-driver '{drivers}/blocking.py' '{drivers}/asynchronous.py'"
     )
@@ -274,6 +277,16 @@ def waiting_suites(seed):
         Suite("files", files, f"{files} --long", tools="seaweedfs"),
         Suite("databases", "pytest tests/e2e/test_databases.py", tools="databases"),
         Suite("upgrade", "pytest tests/e2e/test_upgrade.py"),
+        Suite("fixtures", "pytest tests/fixtures", gate=True, tools="postgresql"),
+        Suite(
+            "soak",
+            None,
+            "tests/conformance/soak.py --shards target/debug/examples/conformance-driver --shards target/plain-go-driver "
+            f"--shards '{PYTHON_DRIVERS}/blocking.py' --shards '{PYTHON_DRIVERS}/asynchronous.py' {JAVA_DRIVER} '{NODE_DRIVER}'",
+            {"drivers": 6, "rounds": 40, "jobs": 100_000, "increments": 5_000, "shard_starts": 1_000, "marks_pruned": 2_000},
+            tools="go java node",
+            needs=(RUST_DRIVER, PLAIN_GO_DRIVER, WHEEL, JARS, NPM_PACKAGE),
+        ),
     ]
 
 

@@ -24,7 +24,7 @@ RULES = """
 [[rule]]
 principals = ["cn:operator"]
 resources = [""]
-may = ["admin", "force", "inspect", "hold"]
+may = ["admin", "force", "inspect", "hold", "read", "write"]
 [[rule]]
 principals = ["cn:worker", "bearer:ci"]
 resources = ["allowed/"]
@@ -78,7 +78,8 @@ class Cluster:
         security = {name: f'access = "{file}"\n{tls}' if is_secure else "" for name, file in files.items()}
         pairs = [self._start_node(stack, directory, name, security[name] + TIMING + settings) for name in names]
         self.addresses = [node.address for node, _ in pairs]
-        self.store = self._start_store(stack, directory, security["store"]) if has_store else None
+        self.store_daemon = self._start_store(stack, directory, security["store"]) if has_store else None
+        self.store = self.store_daemon and self.store_daemon.address
         self.access = {address: file for address, file in zip([*self.addresses, self.store], files.values(), strict=True) if address}
         self.options += ["--store", self.store] if has_store else []
         single = ["--single"] if size == 1 else []
@@ -130,11 +131,11 @@ class Cluster:
         return node, relay
 
     def _start_store(self, stack, directory, settings):
-        """Returns the address of a new store, which has no relay."""
+        """Returns a new store, which has no relay."""
         with _ports:
             store = testkit.Daemon(directory, "store", "store", settings)
         stack.callback(store.start(self.binary).process.kill)
-        return store.address
+        return store
 
     def run(self, *arguments):
         """Runs the CLI."""

@@ -67,6 +67,10 @@ const operations = {
     return { remaining: remaining(lease) };
   },
   cancel: ({ of }) => controllers.get(of).abort(),
+  forget({ of }) {
+    controllers.delete(of);
+    leases.delete(of);
+  },
   release: (_, lease) => lease.release(),
   abandon: (_, lease) => lease.abandon(),
   set_note: ({ note }, lease) => lease.setNote(note),

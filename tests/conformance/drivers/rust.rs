@@ -90,6 +90,7 @@ impl Driver {
             "set_note" => guard().set_note(text(&request["note"])).await?,
             "shards" => self.run_shards(request, claim).await?,
             "observe" => self.observe(request),
+            "forget" => {}
             "suspend" => *self.clock.0.lock() += duration(&request["duration"]),
             "close" => self.client.close().await?,
             op => panic!("the driver has no operation {op:?}"),
@@ -262,8 +263,14 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut lines = BufReader::new(tokio::io::stdin()).lines();
     while let Some(line) = lines.next_line().await? {
         let request: Value = serde_json::from_str(&line)?;
-        let claim = claims.entry(request["of"].as_u64().or(request["id"].as_u64())).or_default();
-        let (driver, claim) = (Arc::clone(&driver), Arc::clone(claim));
+        let claim = match text(&request["op"]) {
+            "acquire" | "acquire_all" | "shards" => {
+                Some(Arc::clone(claims.entry(request["id"].as_u64()).or_default()))
+            }
+            "forget" => claims.remove(&request["of"].as_u64()),
+            _ => claims.get(&request["of"].as_u64()).cloned(),
+        };
+        let (driver, claim) = (Arc::clone(&driver), claim.unwrap_or_default());
         tokio::spawn(async move {
             let mut answer = driver.answer(&request, &claim).await.unwrap_or_else(|error| {
                 let name = if matches!(error, Error::Lost(_)) { "LOST" } else { error.reason() };

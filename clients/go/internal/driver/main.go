@@ -68,6 +68,10 @@ func main() {
 		case "cancel":
 			cancels[r.Of]()
 			answer(r, object{}, nil)
+		case "forget":
+			delete(cancels, r.Of)
+			leases.Delete(r.Of)
+			answer(r, object{}, nil)
 		case "observe":
 			answer(r, object{}, nil)
 			go observe(r)

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import sys
+from collections.abc import Coroutine
 from functools import cache, partial
 
 from leasehold_client import AsyncClient, AsyncLease, AsyncLeaseSet, AsyncShard, AsyncStore, Error, _native
@@ -55,14 +56,19 @@ async def main() -> None:
     client = AsyncClient()
     leases: dict[int, AsyncLease] = {}
     sets: dict[int, AsyncLeaseSet] = {}
-    tasks: dict[int, asyncio.Task[None]] = {}
+    acquires: dict[int, asyncio.Task[None]] = {}
     stops: dict[int, asyncio.Event] = {}
-    watchers: list[asyncio.Task[None]] = []
+    tasks: set[asyncio.Task[None]] = set()
 
-    async def watch(of: int) -> None:
-        await leases[of].wait_notice()
-        send_notice(of, leases[of])
-        await leases[of].wait_lost()
+    def spawn(coroutine: Coroutine[None, None, None]) -> asyncio.Task[None]:
+        tasks.add(task := asyncio.create_task(coroutine))
+        task.add_done_callback(tasks.remove)
+        return task
+
+    async def watch(of: int, lease: AsyncLease) -> None:
+        await lease.wait_notice()
+        send_notice(of, lease)
+        await lease.wait_lost()
         send({"event": "lost", "of": of})
 
     async def observe(request: Message) -> None:
@@ -81,7 +87,7 @@ async def main() -> None:
                 case "acquire":
                     leases[of] = await client.acquire(**options(request))
                     answer |= describe(leases[of])
-                    watchers.append(asyncio.create_task(watch(of)))
+                    spawn(watch(of, leases[of]))
                 case "acquire_all":
                     sets[of] = await client.acquire_all(**options(request))
                     answer["tokens"] = [str(lease.token) for lease in sets[of].values()]
@@ -100,7 +106,10 @@ async def main() -> None:
                 case "cancel" if of in stops:
                     stops[of].set()
                 case "cancel":
-                    tasks[of].cancel()
+                    acquires[of].cancel()
+                case "forget":
+                    for objects in leases, stops, acquires:
+                        objects.pop(of, None)
                 case "release":
                     await leases[of].release()
                 case "abandon":
@@ -108,7 +117,7 @@ async def main() -> None:
                 case "set_note":
                     await leases[of].set_note(request["note"])
                 case "observe":
-                    watchers.append(asyncio.create_task(observe(request)))
+                    spawn(observe(request))
                 case "stats":
                     answer |= describe_stats(client.stats())
                 case "suspend":
@@ -122,7 +131,9 @@ async def main() -> None:
         request = json.loads(line)
         if request["op"] == "close":
             return await serve(request)
-        tasks[request["id"]] = asyncio.create_task(serve(request))
+        task = spawn(serve(request))
+        if request["op"] == "acquire":
+            acquires[request["id"]] = task
 
 
 log_to_stderr()

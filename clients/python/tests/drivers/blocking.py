@@ -63,10 +63,10 @@ def main() -> None:
     stops: dict[int, threading.Event] = {}
     acquires: dict[int, Any] = {}
 
-    def watch(of: int) -> None:
-        leases[of].wait_notice()
-        send_notice(of, leases[of])
-        leases[of].wait_lost()
+    def watch(of: int, lease: Lease) -> None:
+        lease.wait_notice()
+        send_notice(of, lease)
+        lease.wait_lost()
         send({"event": "lost", "of": of})
 
     def observe(request: Message) -> None:
@@ -86,7 +86,7 @@ def main() -> None:
                     acquires[of] = gevent.getcurrent()
                     leases[of] = client.acquire(**options(request))
                     answer |= describe(leases[of])
-                    gevent.spawn(watch, of)
+                    gevent.spawn(watch, of, leases[of])
                 case "acquire_all":
                     sets[of] = client.acquire_all(**options(request))
                     answer["tokens"] = [str(lease.token) for lease in sets[of].values()]
@@ -106,6 +106,9 @@ def main() -> None:
                     stops[of].set()
                 case "cancel":
                     acquires[of].kill(block=False)
+                case "forget":
+                    for objects in leases, stops, acquires:
+                        objects.pop(of, None)
                 case "release":
                     leases[of].release()
                 case "abandon":

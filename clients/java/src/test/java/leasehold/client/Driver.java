@@ -98,6 +98,7 @@ final class Driver {
       case "cancel" ->
           Optional.ofNullable(acquires.get((int) request.number("of")))
               .ifPresent(Interrupter::interrupt);
+      case "forget" -> leases.remove((int) request.number("of"));
       case "release" -> lease.release();
       case "abandon" -> lease.abandon();
       case "set_note" -> lease.setNote(request.text("note"));
