@@ -3,7 +3,7 @@
 #   docker compose up --wait
 #   docker compose exec lease-1 leasehold status
 #
-# With the files of a release, first run `docker load --input leasehold-image-*.tar.gz`. The web UI is at http://127.0.0.1:7600.
+# With the files of a release, first run `docker load --input leasehold-image-*-amd64.tar.gz`. The web UI is at http://127.0.0.1:7600.
 # Programs on this machine need:
 #
 #   export LEASEHOLD_ENDPOINTS=127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103 LEASEHOLD_STORE=127.0.0.1:7300

@@ -38,6 +38,7 @@ PLAIN_GO_DRIVER = "cd clients/go && go build -o ../../target/plain-go-driver ./i
 PYTHON_DRIVERS = "target/python-client/bin/python clients/python/tests/drivers"
 JAVA_DRIVER, NODE_DRIVER = "tests/conformance/drivers/java", "target/node/bin/node clients/node/tests/driver.js"
 WHEEL, JARS, NPM_PACKAGE = (f"clients/{language}/test build" for language in ("python", "java", "node"))
+RELEASE_TOOLS = "docker helm java node syft"
 # This build reuses the libraries of the quick tests, and does not overwrite their binary.
 PORTABLE = (
     "cargo test --locked --package=leasehold --test all --features=test-build,portable,leasehold-testkit/portable "
@@ -244,8 +245,8 @@ def timed_suites(seed):
             "kubernetes",
             "tests/e2e/kubernetes/run.py",
             "tests/e2e/kubernetes/run.py --long",
-            tools="docker kubernetes ip nft openssl postgresql prometheus",
-            needs=("deploy/build-image.sh",),
+            tools=f"kubernetes ip nft openssl postgresql prometheus {RELEASE_TOOLS}",
+            needs=("deploy/release",),
         ),
         chaos("increments", None, "run --profile increments --minutes 10", {"acknowledged_increments": 200_000, "sigkills": 80}),
         Suite("mutations", None, f"{MUTATE} --all", {"planted_bugs_noticed": 150}, binaries="", needs=(MUTATOR,)),
@@ -269,7 +270,10 @@ def waiting_suites(seed):
         chaos("power-cuts", "power", f"power --seed {seed}", {"power_cuts": 100, "controls_that_lost_something": 2}),
         Suite("compose", "pytest tests/e2e/test_compose.py", tools="docker compose", needs=("deploy/build-image.sh",)),
         Suite(
-            "packages", "pytest tests/e2e/packages", tools="curl docker go helm ip java jq mandoc node openssl rpm systemd", needs=("deploy/release",)
+            "packages",
+            "pytest tests/e2e/packages",
+            tools=f"compose curl debootstrap go ip jq mandoc openssl rpm systemd {RELEASE_TOOLS}",
+            needs=("deploy/release",),
         ),
         Suite("web-ui", "pytest tests/e2e/web_ui", tools="chromium ip"),
         # In parallel, because many of its tests wait for a timeout of the store.

@@ -3,7 +3,7 @@
     xsi:schemaLocation="http://maven.apache.org/POM/4.0.0 https://maven.apache.org/xsd/maven-4.0.0.xsd">
   <modelVersion>4.0.0</modelVersion>
 
-  <!-- The group is a placeholder until the library is published. -->
+  <!-- deploy/set-address writes the group. -->
   <groupId>com.example.leasehold</groupId>
   <artifactId>leasehold-client</artifactId>
   <version>0.1.0</version>
@@ -14,6 +14,9 @@
     <license><name>MIT</name></license>
     <license><name>Apache-2.0</name></license>
   </licenses>
+  <developers>
+    <developer><name>The Leasehold authors</name></developer>
+  </developers>
 
   <properties>
     <maven.compiler.release>17</maven.compiler.release>
@@ -110,4 +113,34 @@
       </plugin>
     </plugins>
   </build>
+
+  <profiles>
+    <!-- For deploy/publish: `deploy` signs the jars, and uploads them to Maven Central. -->
+    <profile>
+      <id>publish</id>
+      <build>
+        <plugins>
+          <plugin>
+            <artifactId>maven-gpg-plugin</artifactId>
+            <version>3.2.8</version>
+            <configuration><signer>bc</signer></configuration>
+            <executions>
+              <execution><phase>verify</phase><goals><goal>sign</goal></goals></execution>
+            </executions>
+          </plugin>
+          <plugin>
+            <groupId>org.sonatype.central</groupId>
+            <artifactId>central-publishing-maven-plugin</artifactId>
+            <version>0.9.0</version>
+            <extensions>true</extensions>
+            <configuration>
+              <publishingServerId>central</publishingServerId>
+              <autoPublish>true</autoPublish>
+              <waitUntil>published</waitUntil>
+            </configuration>
+          </plugin>
+        </plugins>
+      </build>
+    </profile>
+  </profiles>
 </project>

@@ -1,5 +1,9 @@
 #!/usr/bin/env python3
-"""Prints the licences of the libraries that are linked into the static binary."""
+"""Prints the licences of the libraries that are linked into the static binary, or into the module for Python.
+
+deploy/packages/notices.py binary
+deploy/packages/notices.py python
+"""
 
 import json
 import re
@@ -11,19 +15,22 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 # Where Debian and Fedora keep glibc's licence files.
 GLIBC = ["doc/libc6/copyright", "common-licenses/LGPL-2.1", "licenses/glibc/*"]
+PACKAGES = {"binary": ROOT / "crates/cli", "python": ROOT / "clients/python"}
+if len(sys.argv) != 2 or sys.argv[1] not in PACKAGES:
+    sys.exit(__doc__)
 
 
 def output(command):
-    return subprocess.run(command.split(), cwd=ROOT, check=True, stdout=subprocess.PIPE, text=True).stdout
+    return subprocess.run(command.split(), cwd=PACKAGES[sys.argv[1]], check=True, stdout=subprocess.PIPE, text=True).stdout
 
 
-tree = output("cargo tree --locked --package=leasehold --edges=normal,no-proc-macro --prefix=none")
+tree = output("cargo tree --locked --edges=normal,no-proc-macro --prefix=none")
 linked = {tuple(line.split()[:2]) for line in tree.splitlines()}
 packages = json.loads(output("cargo metadata --locked --format-version=1"))["packages"]
 glibc = []
-print("The leasehold binary contains these libraries.\n")
-# On macOS, the C library is not a part of the binary.
-if sys.platform == "linux":
+print("This build of Leasehold contains these libraries.\n")
+# Only the static binary for Linux contains the C library.
+if sys.platform == "linux" and sys.argv[1] == "binary":
     glibc = [path for pattern in GLIBC for path in Path("/usr/share").glob(pattern)]
     if not glibc:
         sys.exit(f"the licence of glibc is not in /usr/share ({', '.join(GLIBC)}). Reinstall glibc with its documentation.")

@@ -43,7 +43,7 @@ def java(module_directory):
     (project / "src/main/java/Short.java").write_text(prefix + short_example("java") + "} }")
     for jar in ROOT.glob("clients/java/target/*.jar"):
         shutil.copy(jar, module_directory)
-    shutil.rmtree(ROOT / "target/maven/com/example", ignore_errors=True)
+    shutil.rmtree(ROOT / "target/maven" / re.search("<groupId>(.*?)<", POM)[1].replace(".", "/") / "leasehold-client", ignore_errors=True)
     run(MAVEN, "maven", *block(JAVA_GUIDE, "install-file", "sh").split()[1:], cwd=module_directory)
     own_dependency = re.search(r"(?s)<dependency>.*?</dependency>", POM)[0]
     pom = POM.replace("leasehold-client", "application").replace(own_dependency, block(JAVA_GUIDE, "<dependency>"))

@@ -9,7 +9,7 @@ import re
 import pytest
 
 import reference
-from testkit import LEASEHOLD, ROOT, blocks, check_generated, run
+from testkit import LEASEHOLD, ROOT, check_generated, follow_console, run
 
 DOCS = ROOT / "docs"
 PAGES = {
@@ -71,11 +71,5 @@ def test_the_book_builds_without_warnings_and_has_no_broken_link(directory):
 
 
 def test_the_tutorial_commands_print_the_documented_output():
-    """In the shown output, `...` matches any text."""
-    steps = [step.partition("\n") for step in re.split(r"(?m)^\$ ", "".join(blocks("tutorial.md", "console")))[1:]]
-    script = "exec 2>&1\n" + "".join(f"{command}\necho @@\n" for command, _, _ in steps)
-    output = run(LEASEHOLD, "dev", "--", "bash", "-c", script, env=os.environ | {"PATH": f"{LEASEHOLD.parent}:{os.environ['PATH']}"})
-    assert len(steps) > 10
-    for (command, _, shown), printed in zip(steps, output.split("@@\n")[:-1], strict=True):
-        pattern = ".*".join(re.escape(part.strip()) for part in shown.split("..."))
-        assert re.search(pattern, printed, re.DOTALL), f"$ {command}\n{printed}"
+    variables = os.environ | {"PATH": f"{LEASEHOLD.parent}:{os.environ['PATH']}"}
+    follow_console("tutorial.md", lambda script: run(LEASEHOLD, "dev", "--", "bash", "-c", script, env=variables))

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Runs the Kubernetes tests in new Linux namespaces, so that they leave nothing behind. Other arguments go to pytest.
 
-    deploy/build-image.sh
-    tests/e2e/kubernetes/run.py                     the secure install and a rolling upgrade
+    deploy/release
+    tests/e2e/kubernetes/run.py                     the released files, the secure install and a rolling upgrade
     tests/e2e/kubernetes/run.py --long              also faults, backups, TLS, PostgreSQL and misuse
     tests/e2e/kubernetes/run.py --long -k volume    the tests with this word in their name
 

@@ -17,7 +17,7 @@ import pytest
 
 from cluster import IP, define_kinds, kubectl
 from release import CHART, ContendedLease, assert_fails
-from testkit import ROOT, TIMEOUT, Failure, Process, attempt, run, wait_for
+from testkit import ROOT, TIMEOUT, Failure, Process, attempt, refuses_a_late_write, release_file, run, wait_for
 
 BAD_VALUES = {
     "replicaCount=5": "Use one of these: accessSecret,",
@@ -63,6 +63,14 @@ def test_an_invalid_chart_value_fails_with_a_suggested_fix(release):
     variables = re.findall(r"name: (LEASEHOLD__\w+)\n +value: (.*)", rendered.replace("$(POD)", "pod").replace('"/data"', f'"{release.directory}"'))
     config = run("leasehold", "server", "--check", env=os.environ | {name: json.loads(value) for name, value in variables})
     assert "claims_max = 5000000" in config and '"b/"' in config, config
+
+
+def test_the_released_chart_and_image_refuse_a_late_write(release):
+    run("sh", "-c", 'gunzip < "$0" | ctr --namespace=k8s.io images import -', release_file("leasehold-image-*"))
+    shutil.copy(release_file("leasehold-[0-9]*.tgz"), release.directory)
+    release.shell(release.block("helm install", "install.md"))
+    release.wait_until_healthy()
+    refuses_a_late_write(lambda script: run("bash", "-c", 'leasehold() { kubectl exec leasehold-0 -- leasehold "$@"; }\n' + script))
 
 
 def test_the_helm_notes_warn_about_missing_protections_and_backups(release):

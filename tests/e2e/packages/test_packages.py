@@ -3,19 +3,23 @@
 Run deploy/release first. Needs root, Docker, and Debian's packages systemd, rpm and mandoc. Installs nothing on this machine.
 """
 
+import io
 import json
 import os
 import re
-import sys
+import subprocess
+import tarfile
 import zipfile
 from pathlib import Path
 
 import pytest
 
 from machines import OPERATOR, host_number, network
-from testkit import ROOT, attempt, block, read_document, run, wait_for
+from testkit import DIST, ROOT, attempt, block, read_document, release_file, run, wait_for
 
-DIST = ROOT / "target" / "dist"
+WITH_RUST_LIBRARIES = dict.fromkeys(["leasehold-*-linux-*.tar.gz", "*.deb", "leasehold-image-*", "leasehold_cli-*.whl"], "crates/cli")
+WITH_RUST_LIBRARIES["leasehold_client-*.whl"] = "clients/python"
+WITHOUT_LIBRARIES = ["leasehold-[0-9]*.tgz", "leasehold_client-*.tar.gz", "leasehold-client-*[0-9].jar", "leasehold-client-*.tgz", "leasehold-go-*"]
 UNITS = "leasehold-server leasehold-store"
 TIMER = "leasehold-backup.timer"
 USAGE, UNAVAILABLE, STALE_TOKEN, HELD, NOT_ALLOWED = 2, 69, 73, 75, 77
@@ -25,12 +29,6 @@ USAGE, UNAVAILABLE, STALE_TOKEN, HELD, NOT_ALLOWED = 2, 69, 73, 75, 77
 def machines():
     with network() as machines:
         yield machines
-
-
-def release_file(pattern):
-    found = list(DIST.glob(pattern))
-    assert len(found) == 1, f"expected one {pattern} in {DIST}, but found {len(found)}. Run deploy/release."
-    return found[0]
 
 
 def newer_package(directory, name):
@@ -50,11 +48,8 @@ def test_a_release_tag_that_does_not_match_the_version_is_refused():
     assert done.returncode == 1 and "the tag is v999.0.0" in done.stderr, done
 
 
-def test_the_archive_has_licences_and_valid_man_pages(directory):
+def test_the_archive_has_valid_man_pages(directory):
     run("tar", "-xf", release_file("leasehold-*-linux-*.tar.gz"), "--strip-components=1", cwd=directory)
-    notices = (directory / "doc" / "NOTICES").read_text()
-    for part in ["GNU LESSER GENERAL PUBLIC LICENSE", "\nopenraft ", "\ntokio-postgres ", "===== ring"]:
-        assert part in notices, f"NOTICES lacks {part!r}"
     run("gunzip", "--recursive", directory / "man")
     pages = sorted((directory / "man").iterdir())
     assert {"leasehold.1", "leasehold-server.1", "leasehold-cluster-init.1"} <= {page.name for page in pages}, pages
@@ -72,31 +67,55 @@ def test_the_chart_and_the_compose_files_use_the_released_image():
         assert named == {image}, f"expected only {image}, but found {named}"
 
 
-def test_library_packages_include_licences_and_work_without_the_repository(directory):
-    # The suite `python` installs and tests this wheel.
-    names = zipfile.ZipFile(release_file("*-abi3-manylinux*.whl")).namelist()
-    assert any(name.endswith("/LICENSE-MIT") for name in names), names
-    assert "/LICENSE-MIT\n" in run("tar", "-tf", release_file("leasehold_client-*.tar.gz")), "the sdist has no licence"
-    # The suite `library-guides` installs and tests these two.
-    assert "META-INF/LICENSE-MIT" in zipfile.ZipFile(release_file("leasehold-client-*[0-9].jar")).namelist(), "the jar has no licence"
-    assert "/LICENSE-MIT\n" in run("tar", "-tf", release_file("leasehold-client-*.tgz")), "the npm package has no licence"
+def members(file):
+    """The name and the content of each file in an archive of any kind."""
+    if zipfile.is_zipfile(file):
+        with zipfile.ZipFile(file) as archive:
+            return {name: archive.read(name) for name in archive.namelist()}
+    if file.suffix == ".deb":
+        content = subprocess.check_output(["dpkg-deb", "--fsys-tarfile", file])
+    elif "-image-" in file.name:
+        container = run("docker", "create", run("docker", "load", "--input", file).split()[-1]).strip()
+        content = subprocess.check_output(["docker", "export", container])
+        run("docker", "rm", "--volumes", container)
+    else:
+        content = file.read_bytes()
+    with tarfile.open(fileobj=io.BytesIO(content)) as archive:
+        return {member.name: archive.extractfile(member).read() for member in archive if member.isfile()}
+
+
+def content(files, ending):
+    [found] = [text for name, text in files.items() if name.endswith(ending)]
+    return found.decode()
+
+
+def dependencies(text):
+    return {component["name"] for component in json.loads(text)["components"]}
+
+
+@pytest.mark.parametrize("pattern", [*WITH_RUST_LIBRARIES, *WITHOUT_LIBRARIES])
+def test_each_file_has_our_licences(pattern):
+    files = members(release_file(pattern))
+    for name in "LICENSE-MIT", "LICENSE-APACHE":
+        assert (ROOT / name).read_bytes() in [text for path, text in files.items() if path.endswith(name)], f"{name} is missing"
+
+
+@pytest.mark.parametrize(("pattern", "manifest"), WITH_RUST_LIBRARIES.items())
+def test_each_file_with_rust_libraries_lists_them_and_has_their_licences(pattern, manifest):
+    files = members(release_file(pattern))
+    tree = run("cargo", "tree", "--locked", "--edges=normal,no-proc-macro", "--prefix=none", cwd=ROOT / manifest)
+    linked = {line.split()[0] for line in tree.splitlines() if not line.startswith("leasehold")}
+    notices = content(files, "NOTICES")
+    assert "ring" in linked and "===== ring" in notices
+    assert linked <= {line.split()[0] for line in notices.splitlines() if line.strip()}
+    assert linked <= dependencies(content(files, (".cdx.json", ".cyclonedx.json")))
+    assert ("GNU LESSER GENERAL PUBLIC LICENSE" in notices) == (manifest == "crates/cli"), "only the static binary contains glibc"
+
+
+def test_the_jar_and_the_npm_package_have_lists_of_their_dependencies():
+    assert "gson" in dependencies(release_file("*.jar.cdx.json").read_text())
+    assert dependencies(release_file("*.tgz.cdx.json").read_text()) == {"leasehold-client"}
     assert all(release_file(f"leasehold-client-*{end}") for end in ("-sources.jar", "-javadoc.jar", ".pom"))
-    run("tar", "-xf", release_file("leasehold-go-*"), "--strip-components=1", cwd=directory)
-    assert (directory / "LICENSE-MIT").exists(), "the Go module has no licence"
-    run("go", "list", "-deps", "./...", cwd=directory)
-
-
-def test_the_wheels_start_a_test_cluster_without_activating_the_virtualenv(directory):
-    python = directory / "bin" / "python"
-    run(sys.executable, "-m", "venv", "--without-pip", directory)
-    wheels = release_file("leasehold_client-*.whl"), release_file("leasehold_cli-*.whl")
-    run(ROOT / "target/python-client/bin/pip", "--python", python, "install", "--no-index", *wheels)
-    source = """import os, leasehold_client.testing
-with leasehold_client.testing.Cluster() as cluster:
-    cluster.take_over("a")
-    print(os.environ["LEASEHOLD_BINARY"])"""
-    found = run(python, "-c", source, cwd=directory, env={"PATH": os.defpath}).strip()
-    assert found == str(directory / "bin" / "leasehold"), found
 
 
 class GuideRunner:
@@ -117,7 +136,7 @@ class GuideRunner:
         # The first block of each machine, with its copied files.
         self.installations = {}
         self.operator = machines.boot(OPERATOR)
-        self.operator.receive(release_file("*.deb"), directory="target/dist")
+        self.operator.receive(release_file("*.deb"))
 
     def machine(self, name):
         if name not in self.network.machines:
@@ -152,7 +171,6 @@ class GuideRunner:
         assert self.steps or not until, f"the guide has no step with {until!r}"
 
     def run(self, names, first, commands, copied, before=""):
-        commands = re.sub(r"^deploy/release .*", "", commands, flags=re.M)
         commands = commands.replace("--grace-period 2m", "--grace-period 11s").replace("leasehold-7f3c9a12e04b55d1", self.cluster)
         # On a busy machine, a node can respond too late.
         commands = re.sub(r"^leasehold status", "leasehold status || leasehold status || leasehold status", commands, flags=re.M)

@@ -23,6 +23,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[3]
 LEASEHOLD = Path(os.environ.get("LEASEHOLD_BINARY", ROOT / "target" / "release" / "leasehold")).resolve()
+DIST = ROOT / "target" / "dist"
 # Seconds. Only a failing test waits this long.
 TIMEOUT = 300
 STOP_TIMEOUT = 15
@@ -58,6 +59,31 @@ def block(document, words, language=None):
     """The only code block of a document that contains these words."""
     found = [code for code in blocks(document, language) if words in code]
     expect(len(found) == 1, f"{document} has {len(found)} code blocks with {words!r}, expected one")
+    return found[0]
+
+
+def follow_console(document, shell):
+    """Runs the `console` blocks of a document as one script, and compares their output. In the shown output, `...` matches any text.
+
+    `shell` runs a script with bash, and returns its output.
+    """
+    steps = [step.partition("\n") for step in re.split(r"(?m)^\$ ", "".join(blocks(document, "console")))[1:]]
+    output = shell("exec 2>&1\n" + "".join(f"{command}\necho @@\n" for command, _, _ in steps))
+    expect(steps, f"{document} has no commands")
+    for (command, _, shown), printed in zip(steps, output.split("@@\n")[:-1], strict=True):
+        pattern = ".*".join(re.escape(part.strip()) for part in shown.split("..."))
+        expect(re.search(pattern, printed, re.DOTALL), f"$ {command}\n{printed}")
+
+
+def refuses_a_late_write(shell):
+    """Plays the README's example. `shell` runs a script in which `leasehold` reaches a cluster, and returns the output."""
+    output = shell(block("../README.md", "token=$(leasehold acquire") + "leasehold data get jobs/report status")
+    expect(re.findall(r"(?m)^(?:\d\d|done)$", output) == ["75", "73", "done"], f"expected the exit codes 75 and 73, and the value done:\n{output}")
+
+
+def release_file(pattern):
+    found = list(DIST.glob(pattern))
+    expect(len(found) == 1, f"expected one {pattern} in {DIST}, but found {len(found)}. Run deploy/release.")
     return found[0]
 
 
