@@ -13,6 +13,8 @@ pub struct ScratchWorkspace {
     source: PathBuf,
     tree: PathBuf,
     target: PathBuf,
+    /// Locked, because two runs would plant and remove each other's bugs.
+    _lock: fs::File,
 }
 
 /// A bug that was planted in the copy.
@@ -36,7 +38,13 @@ impl ScratchWorkspace {
     /// equal are not written, so that cargo does not build them again. This also removes any bug
     /// that a killed run has left behind.
     pub fn new(source: &Path, directory: &Path) -> io::Result<Self> {
+        fs::create_dir_all(directory)?;
+        let lock = fs::File::create(directory.join("lock"))?;
+        lock.try_lock().map_err(|error| {
+            io::Error::other(format!("another run uses it; wait, or pass --scratch ({error})"))
+        })?;
         let scratch = Self {
+            _lock: lock,
             source: source.to_owned(),
             tree: directory.join("tree"),
             target: directory.join("target"),
