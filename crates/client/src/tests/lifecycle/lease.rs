@@ -213,12 +213,17 @@ impl Lease {
             }
         }
         if let (Some(guard), Habit::Checks) = (&self.guard, habit) {
-            assert_eq!(
-                guard.check().map_err(|it| it.reason),
-                self.lost.map_or(Ok(guard.token()), Err)
-            );
-            assert_eq!(guard.should_stop(), self.must_stop());
-            assert_eq!(guard.state().remaining().ok(), self.left(facts));
+            // The order varies, because the first call updates the state for the others.
+            for call in (0..3).map(|offset| (facts.now + offset) % 3) {
+                match call {
+                    0 => assert_eq!(
+                        guard.check().map_err(|it| it.reason),
+                        self.lost.map_or(Ok(guard.token()), Err)
+                    ),
+                    1 => assert_eq!(guard.should_stop(), self.must_stop()),
+                    _ => assert_eq!(guard.state().remaining().ok(), self.left(facts)),
+                }
+            }
         }
     }
 
