@@ -78,17 +78,37 @@ fn check_response(raw: pb::SessionResponse) {
             let Ok(NodeMessage::Answered(_, again)) = node_message(wire) else {
                 panic!("an answer")
             };
-            assert_eq!(without_retry_delay(again), without_retry_delay(answer));
+            assert_eq!(comparable_reply(again), comparable_reply(answer));
         }
     }
 }
 
-/// Clears the retry delay before replies are compared, because it is derived from the error.
-fn without_retry_delay(answer: Reply) -> Reply {
+/// Makes the errors of a reply comparable. The retry delay is derived from the error.
+fn comparable_reply(answer: Reply) -> Reply {
     match answer {
-        Reply::Failed { problem, .. } => Reply::Failed { problem, retry_after: None },
+        Reply::Failed { problem, .. } => {
+            Reply::Failed { problem: comparable(problem), retry_after: None }
+        }
+        Reply::Renewed(items, delay) => {
+            Reply::Renewed(items.into_iter().map(|item| item.map_err(comparable)).collect(), delay)
+        }
         other => other,
     }
+}
+
+/// Clears what a round trip changes in an unknown error. Each trip adds the reason to its text, and
+/// its exit code comes from a reason that the client may not have kept. A gRPC status limits the
+/// retry delay to 10,000 years.
+fn comparable(mut problem: Problem) -> Problem {
+    const DELAY_MS_MAX: u64 = 315_576_000_000_000;
+    if let Problem::Refusal(Refusal::Unknown(error)) | Problem::Fault(Fault::Unknown(error)) =
+        &mut problem
+    {
+        error.message.clear();
+        error.codes.exit_code = 0;
+        error.codes.retry_after_ms = error.codes.retry_after_ms.map(|ms| ms.min(DELAY_MS_MAX));
+    }
+    problem
 }
 
 /// The message with which a node sends this response.
@@ -142,16 +162,7 @@ fn check_problem_round_trip(problem: &Problem) {
     let status = Failure::from(problem).into_status();
     assert_eq!(status.code(), problem.code());
     for back in [Failure::from(wire).problem(), Problem::from(&status)] {
-        match problem {
-            // Each trip adds the reason to the text of an unknown error.
-            Problem::Refusal(Refusal::Unknown(_)) | Problem::Fault(Fault::Unknown(_)) => {
-                assert_eq!(
-                    (back.reason(), back.metadata()),
-                    (problem.reason(), problem.metadata())
-                );
-            }
-            _ => assert_eq!(back, *problem),
-        }
+        assert_eq!(comparable(back), comparable(problem.clone()));
     }
 }
 
