@@ -67,6 +67,8 @@ struct Model<'a> {
     /// The faulty hosts, oldest first.
     faults: VecDeque<(u64, Fault)>,
     leader: Leadership,
+    /// Until then, the leader may know only the priorities from the last quorum loss.
+    stale_until: Duration,
     states: &'a States,
 }
 
@@ -93,6 +95,7 @@ impl Model<'_> {
                     // The node looks healthy until it has noticed its fault and reported it.
                     self.assert_stable(ms(1_800)).await;
                 }
+                self.assert_stable(self.stale_until.saturating_sub(virtual_now())).await;
                 assert!(self.sim.nodes[&old.host].transfer_leadership().await);
                 self.await_leader(old.term + 1, ms(150)).await;
                 assert!(self.leader.host != old.host && self.leader.term == old.term + 1);
@@ -119,6 +122,8 @@ impl Model<'_> {
                 SimRuntime::sleep(ms(3_000)).await;
                 assert_eq!(self.sim.nodes[&old.host].status().leader, None);
                 self.heal_links();
+                // The follower's probe makes it fit again, and then the leader's probe reports that.
+                self.stale_until = virtual_now() + ms(1_000);
                 self.await_leader(0, ms(5_000)).await;
             }
             Event::SlowFailover => self.slow_failover(ms(500), ms(400)).await,
@@ -314,8 +319,8 @@ fn check_orders(nodes: u64, events: Vec<Event>, required: &[&str]) {
     check(1, orders, required, |(seed, events), states| {
         SimRuntime::with_seed(seed).block_on(async {
             let sim = SimCluster::start_with(0, Options { nodes, ..Options::default() }).await;
-            let (faults, leader) = Default::default();
-            let mut model = Model { sim, faults, leader, states };
+            let (faults, leader, stale_until) = Default::default();
+            let mut model = Model { sim, faults, leader, stale_until, states };
             model.await_leader(0, ms(1_000)).await;
             model.assert_stable(ms(500)).await;
             for event in events {
