@@ -54,7 +54,6 @@ fn certs_adds_complete_key_pairs_and_never_overwrites_a_file() {
             assert_eq!(fs::metadata(directory.join(name)).unwrap().mode() & 0o777, 0o600, "{name}");
         }
         let pairs = new.split_whitespace().flat_map(|name| match name {
-            "grant.keys" => vec![name.to_owned()],
             _ => vec![format!("{name}.key"), format!("{name}.pem")],
         });
         assert_eq!(after.into_keys().collect::<Vec<_>>(), pairs.collect::<Vec<_>>(), "{arguments}");
@@ -64,7 +63,7 @@ fn certs_adds_complete_key_pairs_and_never_overwrites_a_file() {
     };
     let hosts = "--host 10.0.0.1 --host *.corp.example";
     certs("--host 10.0.0.1:7100", 2, "");
-    certs(hosts, 0, "ca client grant.keys peer-ca peer server");
+    certs(hosts, 0, "ca client peer-ca peer server");
     certs(hosts, 0, "");
     // The last byte of an extended key usage is 1 for servers, and 2 for clients.
     for (file, expected) in [("server.pem", 1), ("client.pem", 2)] {

@@ -326,7 +326,8 @@ async fn send_adopt(
     floor: u64,
 ) -> Result<(), Error> {
     let (cluster_id, database_id) = (cluster_id.to_owned(), status.database_id);
-    let request = pb::AdoptRequest { cluster_id, first_token: floor, database_id };
+    let request =
+        pb::AdoptRequest { cluster_id, first_token: floor, database_id, is_new_cluster: true };
     call_any_store(store, request, |mut to, it| async move { to.adopt(it).await }).await.map(drop)
 }
 

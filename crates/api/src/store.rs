@@ -56,7 +56,7 @@ impl TryFrom<pb::WriteRequest> for CheckedWrite {
     type Error = BadField;
 
     fn try_from(raw: pb::WriteRequest) -> Result<Self, BadField> {
-        // The store has already verified the proof.
+        // The store verifies the proof separately.
         let pb::WriteRequest {
             resource,
             token,
@@ -65,6 +65,7 @@ impl TryFrom<pb::WriteRequest> for CheckedWrite {
             cluster_id,
             proof: _,
             database_id: _,
+            unchanged_since,
         } = raw;
         if mutations.len() > MUTATIONS_MAX {
             let got = format!("{} mutations", mutations.len());
@@ -84,6 +85,7 @@ impl TryFrom<pb::WriteRequest> for CheckedWrite {
             return Err(BadField::new("mutations", got, "at most 3 MiB together"));
         }
         Ok(Self {
+            unchanged_since,
             resource: ResourceName::new(&resource)?,
             token: FencingToken::from_wire(token)?,
             sequence,
@@ -186,6 +188,7 @@ mod tests {
             cluster_id: String::new(),
             proof: Bytes::new(),
             database_id: 0,
+            unchanged_since: None,
         }
     }
 

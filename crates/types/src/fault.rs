@@ -56,8 +56,15 @@ table! {
             /// The cause.
             why: String,
         } => "DATABASE_UNAVAILABLE", Unavailable, UNAVAILABLE, NOT_APPLIED, SOON;
-        /// A member runs a version that does not support this request. Only future versions send
-        /// this.
+        /// The store must ask its cluster about the token, but gets no answer.
+        ///
+        /// Retry. If the error persists, `leasehold status` shows the cause.
+        #[error("the store cannot ask its cluster about the token: {why}")]
+        ClusterUnavailable {
+            /// The cause.
+            why: String,
+        } => "CLUSTER_UNAVAILABLE", Unavailable, UNAVAILABLE, NOT_APPLIED, SOON;
+        /// A member runs a version that does not support this request.
         ///
         /// Finish the upgrade of all members.
         #[error("a member of the cluster is too old for this request; upgrade and start all \

@@ -6,26 +6,37 @@ use alloc::string::String;
 use crate::limit_reached::LimitReached;
 use crate::table::{NEVER, SOON, table};
 
+/// Why a store can be unbound.
+pub const UNBOUND_CAUSE: &str = "it is new, has lost its data, is an old copy, or was replaced";
+
 /// The advice for an unbound store. Append the command that binds the store.
 ///
 /// A restart is needed, because a process in its own mount namespace does not see a later mount.
-pub const UNBOUND_REMEDY: &str = "mount its volume and restart it, or restore a backup (`leasehold \
-    data restore`). If it has no data to recover, or its PostgreSQL was restored or upgraded, run";
+pub const UNBOUND_REMEDY: &str = "mount its newest volume and restart it, or restore a backup \
+    (`leasehold data restore`). To continue with the data that it has, also after an upgrade of \
+    its PostgreSQL, run";
 
 /// The advice for a store with an unfinished restore.
 pub const UNFINISHED_RESTORE_REMEDY: &str = "wait for `leasehold data restore`, or run it again. \
     To continue without a backup, start the store on an empty data directory, or run `truncate \
     leasehold.value, leasehold.mark` in its PostgreSQL";
 
+fn why_stale(token: u64, mark_token: u64) -> String {
+    match mark_token > token {
+        true => alloc::format!("the store has seen token {mark_token} for this resource"),
+        false => "its lease has ended, is for another resource, or was never granted".into(),
+    }
+}
+
 table! {
     /// Refusals of the fenced store. No data was changed. The high-water mark, the highest (token,
     /// sequence) seen for the resource, was raised only where a variant says so.
     pub enum StoreRefusal {
-        /// The store has seen a larger token for this resource, so the writer has lost its lease.
+        /// The store has seen a larger token for this resource, or the cluster says that the token
+        /// does not hold it. So the writer has lost its lease, or never had it.
         ///
         /// Stop the work. Acquire a new lease, and read the data again.
-        #[error("token {token} is stale: the store has seen token {mark_token} for this resource; \
-                 acquire a new lease")]
+        #[error("token {token} is stale: {}; acquire a new lease", why_stale(*token, *mark_token))]
         StaleToken {
             /// The token in the request.
             token: u64,
@@ -59,6 +70,15 @@ table! {
             /// The sequence in the request.
             sequence: u64,
         } => "SEQUENCE_REUSED", FailedPrecondition, STALE, NOT_APPLIED, NEVER;
+        /// A key of the write may have changed after its `unchanged_since`.
+        ///
+        /// Send the write again, with `revision` as its `unchanged_since`.
+        #[error("other writes have changed the resource meanwhile, which has revision {revision} \
+                 now; send the write again")]
+        ConcurrentWrite {
+            /// The revision of the resource.
+            revision: u64,
+        } => "CONCURRENT_WRITE", Aborted, OTHER, NOT_APPLIED, NEVER;
         /// The token is older than the store's last restore, adoption or prune.
         ///
         /// Acquire a new lease, and read the data again.
@@ -70,11 +90,12 @@ table! {
             /// The smallest token accepted.
             floor: u64,
         } => "BELOW_FLOOR", FailedPrecondition, STALE, NOT_APPLIED, NEVER;
-        /// The store is new or has lost its data, so it belongs to no cluster and serves nothing.
+        /// The store is new, has lost data, or was replaced. So it belongs to no cluster, and
+        /// serves nothing.
         ///
-        /// Mount its volume and restart it, or restore a backup. If it has no data to recover, or
-        /// its PostgreSQL was restored or upgraded, run `leasehold data adopt`.
-        #[error("this store is unbound: it is new, or has lost its data; {UNBOUND_REMEDY} \
+        /// Mount its newest volume and restart it, or restore a backup. To continue with the data
+        /// that it has, run `leasehold data adopt`.
+        #[error("this store is unbound: {UNBOUND_CAUSE}; {UNBOUND_REMEDY} \
                  `leasehold data adopt` with the id of the cluster")]
         Unbound
             => "UNBOUND", FailedPrecondition, UNAVAILABLE, NOT_APPLIED, NEVER;
@@ -180,9 +201,10 @@ table! {
             => "BACKUP_CANCELLED", Aborted, OTHER, NOT_APPLIED, NEVER;
         /// The store tracks too many resource names, in total or for this client.
         ///
-        /// Run `leasehold data prune`, or raise the named limit.
-        #[error("{reached}; run `leasehold data prune PREFIX` to delete the marks of resources \
-                 without data, or raise the limit in the config of the store and restart it")]
+        /// Delete the data of finished resources and run `leasehold data prune`, or raise the named
+        /// limit.
+        #[error("{reached}; delete the data of finished resources and run `leasehold data prune \
+                 PREFIX`, or raise the limit in the config of the store and restart it")]
         TooManyResources {
             /// The limit, which is the setting `resources_max` of the store.
             reached: LimitReached,
@@ -336,12 +358,13 @@ table! {
             /// The resource, the prefix of resources, or empty for the whole server.
             resource: String,
         } => "NOT_ALLOWED", PermissionDenied, NOT_ALLOWED, NOT_APPLIED, NEVER;
-        /// The token comes without a valid proof of its grant.
+        /// The token is of another principal's lease and has no valid proof, or is shared and was
+        /// used for a write.
         ///
-        /// Send the lease's proof and cluster id. Check that nodes and stores have the same
-        /// `grant_keys`.
-        #[error("token {token} has no valid grant proof; present the proof and the cluster id of \
-                 the lease")]
+        /// Send the lease's proof, or use the credentials of its owner. To write, acquire an
+        /// exclusive lease.
+        #[error("token {token} is of another client's lease and has no valid proof, or is shared \
+                 and allows only reads; present the lease's proof, or acquire an exclusive lease")]
         BadProof {
             /// The token in the request.
             token: u64,

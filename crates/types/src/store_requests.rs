@@ -36,6 +36,8 @@ pub struct CheckedWrite {
     pub mutations: Vec<CheckedMutation>,
     /// The id of the cluster that issued the token. `None` skips the cluster check.
     pub cluster_id: Option<ClusterId>,
+    /// The revision after which none of the write's keys may have changed. `None` skips this check.
+    pub unchanged_since: Option<u64>,
 }
 
 /// A validated change of one key.

@@ -117,6 +117,7 @@ pub fn write(
         cluster_id: String::new(),
         proof: Default::default(),
         database_id: 0,
+        unchanged_since: None,
     }
 }
 

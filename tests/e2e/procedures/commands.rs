@@ -228,7 +228,15 @@ async fn correct_floor(
         store.prune(request).await.unwrap();
         delete_marks(system, prefix, floor);
     } else {
-        store.adopt(AdoptRequest { cluster_id, first_token: floor, database_id: 0 }).await.unwrap();
+        store
+            .adopt(AdoptRequest {
+                cluster_id,
+                first_token: floor,
+                database_id: 0,
+                is_new_cluster: false,
+            })
+            .await
+            .unwrap();
     }
     assert_refused(&system.cli("data lower-floor", &[]).await, 2, "pass --mistyped");
     let output = system.cli("data lower-floor --mistyped", meanwhile).await;

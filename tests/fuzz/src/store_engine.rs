@@ -162,6 +162,7 @@ fn to_request(write: &Write) -> StoreRequest {
             StoreRequest::Raise(CheckedStoreGet { resource, key, token: Some(token), cluster_id })
         }
         Some(changes) => StoreRequest::Write(CheckedWrite {
+            unchanged_since: None,
             resource,
             token,
             sequence: u64::from(sequence % 5),

@@ -73,7 +73,8 @@ fn cluster_id_to_wire(cluster_id: Option<ClusterId>) -> String {
 
 /// The request as a client sends it.
 pub(crate) fn to_wire(checked: CheckedWrite) -> pb::WriteRequest {
-    let CheckedWrite { resource, token, sequence, mutations, cluster_id } = checked;
+    let CheckedWrite { resource, token, sequence, mutations, cluster_id, unchanged_since } =
+        checked;
     let mutation = |CheckedMutation { key, expected_version, kind }: CheckedMutation| {
         let operation = match kind {
             MutationKind::Put(value) => Operation::Put(pb::Put { key, value }),
@@ -90,6 +91,7 @@ pub(crate) fn to_wire(checked: CheckedWrite) -> pb::WriteRequest {
         cluster_id: cluster_id_to_wire(cluster_id),
         proof: Default::default(),
         database_id: 0,
+        unchanged_since,
     }
 }
 

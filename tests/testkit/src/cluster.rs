@@ -237,7 +237,12 @@ impl Cluster {
         self.wait_for_stores().await?;
         let statuses = join_all(self.nodes.iter().map(Daemon::status)).await.into_iter().flatten();
         let cluster_id = statuses.map(|status| status.cluster_id).max().unwrap_or_default();
-        let adopt = store::AdoptRequest { cluster_id, first_token: 1, database_id: 0 };
+        let adopt = store::AdoptRequest {
+            cluster_id,
+            first_token: 1,
+            database_id: 0,
+            is_new_cluster: true,
+        };
         for store in &self.stores {
             StoreAdminServiceClient::new(store.channel()).adopt(adopt.clone()).await?;
         }

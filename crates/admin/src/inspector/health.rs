@@ -91,7 +91,6 @@ impl Inspector {
             if let Some(old) = self.known.lock().iter().find(|old| process(old) == process(server))
             {
                 (server.clock, server.store) = (old.clock.clone(), old.store.clone());
-                server.refused_leases.ended.clone_from(&old.refused_leases.ended);
             }
         }
         join_all(servers.iter_mut().map(|server| self.read_clock(server))).await;
@@ -104,9 +103,6 @@ impl Inspector {
             self.test_members(&mut servers, true).await;
         }
         join_all(servers.iter_mut().map(|server| self.read_clock(server))).await;
-        if servers.iter().any(|server| matches!(server.commit, Some(Ok(_)))) {
-            join_all(servers.iter_mut().map(|server| self.find_refused_leases(server))).await;
-        }
         self.known.lock().clone_from(&servers);
         self.summarise(&servers)
     }

@@ -4,21 +4,18 @@
 //! Each survey opens new connections, because an existing connection would hide an expired
 //! certificate.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use futures_util::{StreamExt, stream};
 use leasehold_api::pb::admin::v1::diagnostics_service_client::DiagnosticsServiceClient;
-use leasehold_api::pb::admin::v1::{
-    DiagnoseRequest, DiagnoseResponse, HistoryRequest, PingRequest, PingResponse,
-};
+use leasehold_api::pb::admin::v1::{DiagnoseRequest, DiagnoseResponse, PingRequest, PingResponse};
 use leasehold_api::pb::store::v1::StatusRequest;
 use leasehold_api::pb::store::v1::store_service_client::StoreServiceClient;
+use leasehold_client::StoreStatus;
 use leasehold_client::internal::find_conflict;
-use leasehold_client::{Error as RequestError, StoreStatus};
 use leasehold_net::Channel;
-use leasehold_types::{ClaimAnswer, ClaimState, Fault};
+use leasehold_types::Fault;
 use tokio::time::Instant;
 use tonic::{Response, Status};
 
@@ -35,8 +32,6 @@ const ATTEMPTS: usize = 3;
 /// A store's status is cached for this multiple of its response time, because PostgreSQL counts all
 /// rows to compute it.
 const STATUS_REUSE: u32 = 50;
-/// How many leases are looked up concurrently.
-const LOOKUPS_MAX: usize = 16;
 
 /// The data collected about one server.
 #[derive(Clone, Debug, Default)]
@@ -62,28 +57,7 @@ pub(super) struct Server {
     pub(super) pings: BTreeMap<u64, PingResponse>,
     /// A store's cached status, and its expiry.
     pub(super) store: Option<(Result<StoreStatus, Error>, Instant)>,
-    pub(super) refused_leases: RefusedLeases,
     pub(super) clock: ClockSamples,
-}
-
-/// The leases whose tokens a store has refused.
-#[derive(Clone, Debug, Default)]
-pub(super) struct RefusedLeases {
-    pub(super) live: Vec<RefusedLease>,
-    /// The names and tokens that were found ended or revoked, and need no further lookup.
-    pub(super) ended: BTreeSet<(String, u64)>,
-    /// Why `live` may be incomplete.
-    pub(super) error: Option<Error>,
-}
-
-/// A live lease that a store refuses, for example after its restore.
-#[derive(Clone, Debug)]
-pub(super) struct RefusedLease {
-    pub(super) resource: String,
-    pub(super) holder: String,
-    pub(super) token: u64,
-    /// The smallest token that the store would have accepted.
-    pub(super) mark: u64,
 }
 
 impl Server {
@@ -246,51 +220,6 @@ impl Inspector {
             let until = began + (self.admin.now() - began) * STATUS_REUSE;
             server.store = Some((status.map(StoreStatus::from), until));
         }
-    }
-
-    /// Looks up the tokens that a store has refused. Without the `inspect` permission, it finds
-    /// none.
-    pub(super) async fn find_refused_leases(&self, store: &mut Server) {
-        let Some(channel) = store.channel.clone().filter(|_| store.is_store) else { return };
-        let result = self.look_up_refusals(store, channel).await;
-        store.refused_leases.error = result.err().filter(|error| !error.is_denial());
-    }
-
-    async fn look_up_refusals(&self, store: &mut Server, channel: Channel) -> Result<(), Error> {
-        let mut service = DiagnosticsServiceClient::new(channel);
-        let refusals = self.call(store, service.history(HistoryRequest::default())).await?;
-        let marks = BTreeMap::from_iter(
-            refusals.refusals.into_iter().map(|it| ((it.resource, it.token), it.mark)),
-        );
-        let RefusedLeases { live, ended, .. } = &mut store.refused_leases;
-        ended.retain(|lease| marks.contains_key(lease));
-        let unknown = Vec::from_iter(marks.into_iter().filter(|it| !ended.contains(&it.0)));
-        if unknown.is_empty() {
-            return Ok(());
-        }
-        let (client, mut result) = (&self.admin.client()?, Ok(()));
-        let lookups = stream::iter(unknown).map(|((name, token), mark)| async move {
-            (client.get(&name).await, name, token, mark)
-        });
-        let collect = lookups.buffered(LOOKUPS_MAX).for_each(|(status, name, token, mark)| {
-            let is_refused = |lease: &ClaimAnswer| {
-                matches!(lease.state, ClaimState::Held { token: own } if own.get() == token)
-                    && !lease.is_revoked
-            };
-            match status.map(|status| status.lease.filter(is_refused)) {
-                Ok(Some(lease)) => {
-                    let (resource, holder) = (lease.resource.to_string(), lease.holder.to_string());
-                    live.push(RefusedLease { resource, holder, token, mark });
-                }
-                Ok(None) => _ = ended.insert((name, token)),
-                Err(RequestError::Denied(_)) => {}
-                Err(error) => result = Err(error.into()),
-            }
-            std::future::ready(())
-        });
-        let is_done = self.admin.with_timeout(collect).await;
-        is_done.ok_or_else(|| Error::NoAnswer("the lookups took too long".to_owned()))?;
-        result
     }
 
     /// Commits a no-op through each member. If `links` is set, each member also pings its peers.

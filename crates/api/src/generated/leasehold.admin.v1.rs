@@ -1444,9 +1444,6 @@ pub struct DiagnoseResponse {
     /// A hash of the access file. Empty if the server checks no permissions.
     #[prost(string, tag = "13")]
     pub access_digest: ::prost::alloc::string::String,
-    /// The ids of the grant keys. A node signs with the first one.
-    #[prost(string, repeated, tag = "14")]
-    pub grant_key_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Whether the server accepts connections without TLS from other machines.
     #[prost(bool, tag = "15")]
     pub accepts_plain_text: bool,
@@ -1481,6 +1478,12 @@ pub struct DiagnoseResponse {
     /// which the caller lacks the `inspect` permission.
     #[prost(message, repeated, tag = "24")]
     pub degraded_groups: ::prost::alloc::vec::Vec<ShardGroup>,
+    /// Only from a bound store: why it cannot ask its cluster. Empty if it can.
+    #[prost(string, tag = "25")]
+    pub cluster_error: ::prost::alloc::string::String,
+    /// Only from a store: whether it has noticed within the last day that its cluster went back.
+    #[prost(bool, tag = "26")]
+    pub has_cluster_gone_back: bool,
 }
 /// The workers that share the slots of a semaphore, as the client libraries' shards do.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2306,6 +2309,983 @@ pub mod diagnostics_service_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "leasehold.admin.v1.DiagnosticsService";
     impl<T> tonic::server::NamedService for DiagnosticsServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// The cluster's record of a database. A store advances it after fenced changes.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StoreCounter {
+    /// The number of steps so far.
+    #[prost(uint64, tag = "1")]
+    pub count: u64,
+    /// A random number of the last step, which differs between clones.
+    #[prost(fixed64, tag = "2")]
+    pub value: u64,
+    /// The floor of the database. A store corrects a wrong value after its next poll. So `leasehold data` sets it to the
+    /// largest number to find out whether a store is in contact.
+    #[prost(uint64, tag = "3")]
+    pub floor: u64,
+    /// Whether another database has replaced this one.
+    #[prost(bool, tag = "4")]
+    pub is_retired: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PollRequest {
+    /// `counter_id` in the store's status.
+    #[prost(fixed64, tag = "1")]
+    pub counter_id: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PollResponse {
+    /// Every token issued so far is smaller.
+    #[prost(uint64, tag = "1")]
+    pub next_token: u64,
+    /// The secret key with which the nodes sign proofs.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub proof_key: ::prost::bytes::Bytes,
+    /// Absent if the cluster does not know this counter.
+    #[prost(message, optional, tag = "3")]
+    pub counter: ::core::option::Option<StoreCounter>,
+    /// The cluster's revision. It decreases only if the cluster went back.
+    #[prost(uint64, tag = "4")]
+    pub revision: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListTokensRequest {
+    /// `next_page_token` of the previous page. Empty for the first page.
+    #[prost(string, tag = "1")]
+    pub page_token: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListTokensResponse {
+    /// The resources with live leases, in byte order.
+    #[prost(message, repeated, tag = "1")]
+    pub resources: ::prost::alloc::vec::Vec<ResourceTokens>,
+    /// Empty on the last page.
+    #[prost(string, tag = "2")]
+    pub next_page_token: ::prost::alloc::string::String,
+}
+/// The live tokens of one resource and its slots.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ResourceTokens {
+    #[prost(string, tag = "1")]
+    pub resource: ::prost::alloc::string::String,
+    #[prost(uint64, repeated, tag = "2")]
+    pub tokens: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ConfirmTokensRequest {
+    /// At most 1,000.
+    #[prost(message, repeated, tag = "1")]
+    pub questions: ::prost::alloc::vec::Vec<TokenQuestion>,
+}
+/// A token that a client has presented to a store.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TokenQuestion {
+    /// The resource, or a slot such as `jobs/pool#3`.
+    #[prost(string, tag = "1")]
+    pub fenced_as: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub token: u64,
+    /// The number of the client's principal. 0 for an anonymous client.
+    #[prost(fixed64, tag = "3")]
+    pub caller: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConfirmTokensResponse {
+    /// One for each question, in the same order.
+    #[prost(enumeration = "TokenState", repeated, tag = "1")]
+    pub states: ::prost::alloc::vec::Vec<i32>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReportRefusalsRequest {
+    /// At most 1,000.
+    #[prost(message, repeated, tag = "1")]
+    pub refusals: ::prost::alloc::vec::Vec<RefusedToken>,
+}
+/// A token that is below the floor or the high-water mark of its name.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RefusedToken {
+    /// As in TokenQuestion.
+    #[prost(string, tag = "1")]
+    pub fenced_as: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub token: u64,
+    /// The larger of the floor and the mark's token.
+    #[prost(uint64, tag = "3")]
+    pub smallest_accepted: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportRefusalsResponse {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SwapCounterRequest {
+    /// As in PollRequest.
+    #[prost(fixed64, tag = "1")]
+    pub counter_id: u64,
+    /// The expected counter. Absent for a new one.
+    #[prost(message, optional, tag = "2")]
+    pub from: ::core::option::Option<StoreCounter>,
+    /// The new counter.
+    #[prost(message, optional, tag = "3")]
+    pub to: ::core::option::Option<StoreCounter>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SwapCounterResponse {
+    /// False if the counter differs from `from` or is retired, or if the cluster already has 10,000 counters.
+    #[prost(bool, tag = "1")]
+    pub done: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListCountersRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListCountersResponse {
+    /// By counter id.
+    #[prost(map = "fixed64, message", tag = "1")]
+    pub counters: ::std::collections::HashMap<u64, StoreCounter>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RotateProofKeyRequest {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RotateProofKeyResponse {
+    /// How often the key was replaced.
+    #[prost(uint64, tag = "1")]
+    pub epoch: u64,
+}
+/// The answer to a TokenQuestion.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum TokenState {
+    /// Never sent.
+    Unspecified = 0,
+    /// The lease has ended, is for another name, or was never granted.
+    NotHeld = 1,
+    /// An exclusive lease or a slot that the caller may use without a proof.
+    Own = 2,
+    /// An exclusive lease or a slot of another principal.
+    Foreign = 3,
+    /// A shared lease.
+    Shared = 4,
+}
+impl TokenState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "TOKEN_STATE_UNSPECIFIED",
+            Self::NotHeld => "TOKEN_STATE_NOT_HELD",
+            Self::Own => "TOKEN_STATE_OWN",
+            Self::Foreign => "TOKEN_STATE_FOREIGN",
+            Self::Shared => "TOKEN_STATE_SHARED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "TOKEN_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "TOKEN_STATE_NOT_HELD" => Some(Self::NotHeld),
+            "TOKEN_STATE_OWN" => Some(Self::Own),
+            "TOKEN_STATE_FOREIGN" => Some(Self::Foreign),
+            "TOKEN_STATE_SHARED" => Some(Self::Shared),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod witness_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// The cluster as an independent witness for its stores. Needs the `store` permission, except for RotateProofKey.
+    ///
+    /// Unstable: any version can change this service and its messages.
+    #[derive(Debug, Clone)]
+    pub struct WitnessServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl WitnessServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> WitnessServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> WitnessServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            WitnessServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Returns the next token, the key for proofs, and the counter of one database.
+        pub async fn poll(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PollRequest>,
+        ) -> std::result::Result<tonic::Response<super::PollResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::PlainCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/leasehold.admin.v1.WitnessService/Poll",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("leasehold.admin.v1.WitnessService", "Poll"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists the tokens of the live leases, in pages.
+        pub async fn list_tokens(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListTokensRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListTokensResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::PlainCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/leasehold.admin.v1.WitnessService/ListTokens",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("leasehold.admin.v1.WitnessService", "ListTokens"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Says for each token whether it holds a name now.
+        pub async fn confirm_tokens(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ConfirmTokensRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ConfirmTokensResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::PlainCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/leasehold.admin.v1.WitnessService/ConfirmTokens",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("leasehold.admin.v1.WitnessService", "ConfirmTokens"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Revokes each live lease that a store refuses, if the next lease on its name would be accepted.
+        pub async fn report_refusals(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReportRefusalsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReportRefusalsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::PlainCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/leasehold.admin.v1.WitnessService/ReportRefusals",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "leasehold.admin.v1.WitnessService",
+                        "ReportRefusals",
+                    ),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Changes the counter of a database by compare-and-swap. A retired counter never changes again.
+        ///
+        /// Errors: OUTDATED_MEMBER.
+        pub async fn swap_counter(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SwapCounterRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SwapCounterResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::PlainCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/leasehold.admin.v1.WitnessService/SwapCounter",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("leasehold.admin.v1.WitnessService", "SwapCounter"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the counters of all databases.
+        pub async fn list_counters(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListCountersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListCountersResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::PlainCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/leasehold.admin.v1.WitnessService/ListCounters",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("leasehold.admin.v1.WitnessService", "ListCounters"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Replaces the key for proofs. Needs `admin`. Stores then ask the cluster about tokens with older proofs.
+        ///
+        /// Errors: OUTDATED_MEMBER.
+        pub async fn rotate_proof_key(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RotateProofKeyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RotateProofKeyResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::PlainCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/leasehold.admin.v1.WitnessService/RotateProofKey",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "leasehold.admin.v1.WitnessService",
+                        "RotateProofKey",
+                    ),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+#[cfg(feature = "server")]
+pub mod witness_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with WitnessServiceServer.
+    #[async_trait]
+    pub trait WitnessService: std::marker::Send + std::marker::Sync + 'static {
+        /// Returns the next token, the key for proofs, and the counter of one database.
+        async fn poll(
+            &self,
+            request: tonic::Request<super::PollRequest>,
+        ) -> std::result::Result<tonic::Response<super::PollResponse>, tonic::Status>;
+        /// Lists the tokens of the live leases, in pages.
+        async fn list_tokens(
+            &self,
+            request: tonic::Request<super::ListTokensRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListTokensResponse>,
+            tonic::Status,
+        >;
+        /// Says for each token whether it holds a name now.
+        async fn confirm_tokens(
+            &self,
+            request: tonic::Request<super::ConfirmTokensRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ConfirmTokensResponse>,
+            tonic::Status,
+        >;
+        /// Revokes each live lease that a store refuses, if the next lease on its name would be accepted.
+        async fn report_refusals(
+            &self,
+            request: tonic::Request<super::ReportRefusalsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReportRefusalsResponse>,
+            tonic::Status,
+        >;
+        /// Changes the counter of a database by compare-and-swap. A retired counter never changes again.
+        ///
+        /// Errors: OUTDATED_MEMBER.
+        async fn swap_counter(
+            &self,
+            request: tonic::Request<super::SwapCounterRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SwapCounterResponse>,
+            tonic::Status,
+        >;
+        /// Returns the counters of all databases.
+        async fn list_counters(
+            &self,
+            request: tonic::Request<super::ListCountersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListCountersResponse>,
+            tonic::Status,
+        >;
+        /// Replaces the key for proofs. Needs `admin`. Stores then ask the cluster about tokens with older proofs.
+        ///
+        /// Errors: OUTDATED_MEMBER.
+        async fn rotate_proof_key(
+            &self,
+            request: tonic::Request<super::RotateProofKeyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RotateProofKeyResponse>,
+            tonic::Status,
+        >;
+    }
+    /// The cluster as an independent witness for its stores. Needs the `store` permission, except for RotateProofKey.
+    ///
+    /// Unstable: any version can change this service and its messages.
+    #[derive(Debug)]
+    pub struct WitnessServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> WitnessServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for WitnessServiceServer<T>
+    where
+        T: WitnessService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/leasehold.admin.v1.WitnessService/Poll" => {
+                    #[allow(non_camel_case_types)]
+                    struct PollSvc<T: WitnessService>(pub Arc<T>);
+                    impl<
+                        T: WitnessService,
+                    > tonic::server::UnaryService<super::PollRequest> for PollSvc<T> {
+                        type Response = super::PollResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PollRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as WitnessService>::poll(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PollSvc(inner);
+                        let codec = crate::PlainCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/leasehold.admin.v1.WitnessService/ListTokens" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListTokensSvc<T: WitnessService>(pub Arc<T>);
+                    impl<
+                        T: WitnessService,
+                    > tonic::server::UnaryService<super::ListTokensRequest>
+                    for ListTokensSvc<T> {
+                        type Response = super::ListTokensResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListTokensRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as WitnessService>::list_tokens(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListTokensSvc(inner);
+                        let codec = crate::PlainCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/leasehold.admin.v1.WitnessService/ConfirmTokens" => {
+                    #[allow(non_camel_case_types)]
+                    struct ConfirmTokensSvc<T: WitnessService>(pub Arc<T>);
+                    impl<
+                        T: WitnessService,
+                    > tonic::server::UnaryService<super::ConfirmTokensRequest>
+                    for ConfirmTokensSvc<T> {
+                        type Response = super::ConfirmTokensResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ConfirmTokensRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as WitnessService>::confirm_tokens(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ConfirmTokensSvc(inner);
+                        let codec = crate::PlainCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/leasehold.admin.v1.WitnessService/ReportRefusals" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReportRefusalsSvc<T: WitnessService>(pub Arc<T>);
+                    impl<
+                        T: WitnessService,
+                    > tonic::server::UnaryService<super::ReportRefusalsRequest>
+                    for ReportRefusalsSvc<T> {
+                        type Response = super::ReportRefusalsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReportRefusalsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as WitnessService>::report_refusals(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReportRefusalsSvc(inner);
+                        let codec = crate::PlainCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/leasehold.admin.v1.WitnessService/SwapCounter" => {
+                    #[allow(non_camel_case_types)]
+                    struct SwapCounterSvc<T: WitnessService>(pub Arc<T>);
+                    impl<
+                        T: WitnessService,
+                    > tonic::server::UnaryService<super::SwapCounterRequest>
+                    for SwapCounterSvc<T> {
+                        type Response = super::SwapCounterResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SwapCounterRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as WitnessService>::swap_counter(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SwapCounterSvc(inner);
+                        let codec = crate::PlainCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/leasehold.admin.v1.WitnessService/ListCounters" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListCountersSvc<T: WitnessService>(pub Arc<T>);
+                    impl<
+                        T: WitnessService,
+                    > tonic::server::UnaryService<super::ListCountersRequest>
+                    for ListCountersSvc<T> {
+                        type Response = super::ListCountersResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListCountersRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as WitnessService>::list_counters(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListCountersSvc(inner);
+                        let codec = crate::PlainCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/leasehold.admin.v1.WitnessService/RotateProofKey" => {
+                    #[allow(non_camel_case_types)]
+                    struct RotateProofKeySvc<T: WitnessService>(pub Arc<T>);
+                    impl<
+                        T: WitnessService,
+                    > tonic::server::UnaryService<super::RotateProofKeyRequest>
+                    for RotateProofKeySvc<T> {
+                        type Response = super::RotateProofKeyResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RotateProofKeyRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as WitnessService>::rotate_proof_key(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RotateProofKeySvc(inner);
+                        let codec = crate::PlainCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for WitnessServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "leasehold.admin.v1.WitnessService";
+    impl<T> tonic::server::NamedService for WitnessServiceServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

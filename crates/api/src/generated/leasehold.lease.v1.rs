@@ -457,7 +457,7 @@ pub struct Lease {
     /// the id can renew and end the claim.
     #[prost(bytes = "bytes", tag = "6")]
     pub request_id: ::prost::bytes::Bytes,
-    /// Proves to stores that this lease was granted: 20 bytes, or empty if the cluster has no grant keys. Only in
+    /// Proves to stores that this lease was granted: 20 bytes. Only in
     /// responses to a client that presented the request id. A renewal can return a new proof.
     #[prost(bytes = "bytes", tag = "7")]
     pub proof: ::prost::bytes::Bytes,

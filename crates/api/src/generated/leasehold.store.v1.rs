@@ -71,8 +71,8 @@ pub struct WriteRequest {
     /// The fencing token of the lease: 1 or more.
     #[prost(uint64, tag = "2")]
     pub token: u64,
-    /// Numbers the writes under this token: 1, 2, 3 and so on. A retry repeats its number. Use 0 only if you
-    /// never retry: then the store checks only that the token is not smaller than the mark's.
+    /// Numbers the writes under this token: 1, 2, 3 and so on. A retry repeats its number. If several processes share the
+    /// token, send 0 and `unchanged_since`, and do not retry a write whose outcome is unknown.
     #[prost(uint64, tag = "3")]
     pub sequence: u64,
     /// At most 1,000 mutations and 3 MiB in total. They are applied in order, all or none.
@@ -82,8 +82,8 @@ pub struct WriteRequest {
     /// of another cluster refuses the write with WRONG_CLUSTER. Empty: not checked.
     #[prost(string, tag = "5")]
     pub cluster_id: ::prost::alloc::string::String,
-    /// `Lease.proof` of the lease. A store with grant keys refuses a token without a proof (BAD_PROOF). Such a store also
-    /// requires `cluster_id`.
+    /// `Lease.proof` of the lease. It saves the store a question to the cluster, and lets a client other than the
+    /// lease's owner use the token.
     #[prost(bytes = "bytes", tag = "6")]
     pub proof: ::prost::bytes::Bytes,
     /// `StatusResponse.database_id`, for clients that use several stores. These stores must share one database, because
@@ -91,6 +91,11 @@ pub struct WriteRequest {
     /// checked.
     #[prost(fixed64, tag = "7")]
     pub database_id: u64,
+    /// A revision of the resource. The store refuses the write with CONCURRENT_WRITE if one of its keys may have changed after
+    /// it. So a delayed write without a sequence cannot undo a later one. Send the newest revision that you have seen, or 0.
+    /// After that refusal, send the write again with the refusal's `revision`. Absent: not checked.
+    #[prost(uint64, optional, tag = "8")]
+    pub unchanged_since: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WriteResponse {
@@ -290,6 +295,12 @@ pub struct StatusResponse {
     /// Whether that restore is running or was interrupted. The store is unbound meanwhile.
     #[prost(bool, tag = "15")]
     pub is_restore_unfinished: bool,
+    /// Identifies the counter that the cluster keeps for this database. A copy of the database has the same id.
+    #[prost(fixed64, tag = "16")]
+    pub counter_id: u64,
+    /// The count of that counter in this database.
+    #[prost(uint64, tag = "17")]
+    pub counter_count: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PruneRequest {
@@ -459,6 +470,9 @@ pub struct AdoptRequest {
     /// meanwhile. 0: not checked.
     #[prost(fixed64, tag = "3")]
     pub database_id: u64,
+    /// Whether the cluster has never granted a lease. The store then skips no revisions, because no client has read a version.
+    #[prost(bool, tag = "4")]
+    pub is_new_cluster: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AdoptResponse {}
@@ -586,8 +600,8 @@ pub mod store_service_client {
         /// A refused write does not end the stream, and the store may accept later writes. To retry a refused write, send it with the
         /// next sequence.
         ///
-        /// After DATABASE_UNAVAILABLE or OUTCOME_UNKNOWN, all later writes of the stream fail, too. Open a new stream, and retry them in
-        /// order, with the same sequences.
+        /// After DATABASE_UNAVAILABLE, CLUSTER_UNAVAILABLE or OUTCOME_UNKNOWN, all later writes of the stream fail, too. Open a new
+        /// stream, and retry them in order, with the same sequences.
         ///
         /// A full queue causes backpressure instead of QUEUE_FULL, because later writes would make the refused write's sequence stale.
         /// Unread responses cause backpressure too, so read them while you send. A write can fail with QUEUE_FULL only if 128 MiB of
@@ -729,8 +743,8 @@ pub mod store_service_server {
         /// A refused write does not end the stream, and the store may accept later writes. To retry a refused write, send it with the
         /// next sequence.
         ///
-        /// After DATABASE_UNAVAILABLE or OUTCOME_UNKNOWN, all later writes of the stream fail, too. Open a new stream, and retry them in
-        /// order, with the same sequences.
+        /// After DATABASE_UNAVAILABLE, CLUSTER_UNAVAILABLE or OUTCOME_UNKNOWN, all later writes of the stream fail, too. Open a new
+        /// stream, and retry them in order, with the same sequences.
         ///
         /// A full queue causes backpressure instead of QUEUE_FULL, because later writes would make the refused write's sequence stale.
         /// Unread responses cause backpressure too, so read them while you send. A write can fail with QUEUE_FULL only if 128 MiB of
@@ -1257,7 +1271,9 @@ pub mod store_admin_service_client {
             self.inner.unary(req, path, codec).await
         }
         /// Binds the store to a lease cluster. Use it for an unbound store, or if the store's cluster is permanently lost. From then on,
-        /// the store accepts only this cluster's id and tokens. The data stays. The call is idempotent.
+        /// the store accepts only this cluster's id and tokens. The data stays. The call is idempotent. If it binds the store or
+        /// raises its floor, the store skips revisions and begins a new counter. Unlike `leasehold data adopt`, it does not retire the
+        /// database that this one replaces.
         ///
         /// Errors: RESTORE_UNFINISHED.
         pub async fn adopt(
@@ -1407,7 +1423,9 @@ pub mod store_admin_service_server {
             request: tonic::Request<super::RestoreRequest>,
         ) -> std::result::Result<tonic::Response<super::RestoreResponse>, tonic::Status>;
         /// Binds the store to a lease cluster. Use it for an unbound store, or if the store's cluster is permanently lost. From then on,
-        /// the store accepts only this cluster's id and tokens. The data stays. The call is idempotent.
+        /// the store accepts only this cluster's id and tokens. The data stays. The call is idempotent. If it binds the store or
+        /// raises its floor, the store skips revisions and begins a new counter. Unlike `leasehold data adopt`, it does not retire the
+        /// database that this one replaces.
         ///
         /// Errors: RESTORE_UNFINISHED.
         async fn adopt(

@@ -14,8 +14,8 @@ use crate::output::{print_line, say};
 ///
 /// Writes a certificate authority (ca), a certificate for the servers, one for each client, and a
 /// CA and a certificate for peer connections (peer-ca, peer). Each has a NAME.pem and a NAME.key.
-/// The CAs are valid for ten years, and the other certificates for one year. The file grant.keys
-/// holds the key with which nodes sign their grants.
+/// The CAs are valid for ten years, and the other certificates for one year. A store is a client
+/// of its cluster, so it needs a client certificate too.
 ///
 /// Existing files are never replaced. To add clients, run the command again with --client. To renew
 /// a certificate, delete its two files and run the command again. For a server or peer certificate,
@@ -41,13 +41,13 @@ pub(crate) struct CertsArgs {
     #[arg(long = "client", value_name = "NAME", default_value = "client")]
     clients: Vec<String>,
     /// Print a Kubernetes Secret PREFIX-NAME for each --client. With --host, also print
-    /// PREFIX-server, PREFIX-peer and PREFIX-grant
+    /// PREFIX-server and PREFIX-peer
     #[arg(long, value_name = "PREFIX")]
     secrets: Option<String>,
 }
 
 /// Names of files and Secrets that no client certificate may use.
-const RESERVED_NAMES: [&str; 5] = ["ca", "server", "peer-ca", "peer", "grant"];
+const RESERVED_NAMES: [&str; 4] = ["ca", "server", "peer-ca", "peer"];
 
 pub(crate) fn run(args: &CertsArgs) -> Result<Exit, Failure> {
     for client in &args.clients {
@@ -91,27 +91,24 @@ pub(crate) fn run(args: &CertsArgs) -> Result<Exit, Failure> {
 
 /// A list of Kubernetes Secrets, in the format of cert-manager. It never contains the key of a CA.
 fn secrets(args: &CertsArgs, prefix: &str, clients: &[String]) -> Result<Value, Failure> {
-    let secret = |name: &str, kind: &str, files: &[(&str, &str)]| {
+    let tls = |name: &str, ca: &str| {
+        let (pem, key) = (format!("{name}.pem"), format!("{name}.key"));
         let mut data = Map::new();
-        for (key, file) in files {
+        for (key, file) in [("tls.crt", &*pem), ("tls.key", &key), ("ca.crt", ca)] {
             let path = args.directory.join(file);
             let content = std::fs::read(&path).map_err(Failure::at(&path))?;
-            data.insert((*key).to_owned(), BASE64_STANDARD.encode(content).into());
+            data.insert(key.to_owned(), BASE64_STANDARD.encode(content).into());
         }
         let metadata = json!({"name": format!("{prefix}-{name}")});
         Ok::<_, Failure>(json!({
-            "apiVersion": "v1", "kind": "Secret", "metadata": metadata, "type": kind, "data": data
+            "apiVersion": "v1", "kind": "Secret", "metadata": metadata, "type": "kubernetes.io/tls",
+            "data": data
         }))
-    };
-    let tls = |name: &str, ca: &str| {
-        let (pem, key) = (format!("{name}.pem"), format!("{name}.key"));
-        secret(name, "kubernetes.io/tls", &[("tls.crt", &pem), ("tls.key", &key), ("ca.crt", ca)])
     };
     let mut items = Vec::from_iter(clients.iter().map(|name| tls(name, "ca.pem")));
     // Without hosts, the Secrets may go to an application's namespace, which must not get these keys.
     if !args.hosts.is_empty() {
-        let grant = secret("grant", "Opaque", &[(certs::GRANT_KEYS, certs::GRANT_KEYS)]);
-        items.extend([tls("server", "ca.pem"), tls("peer", "peer-ca.pem"), grant]);
+        items.extend([tls("server", "ca.pem"), tls("peer", "peer-ca.pem")]);
     }
     let items = items.into_iter().collect::<Result<Vec<_>, _>>()?;
     Ok(json!({"apiVersion": "v1", "kind": "List", "items": items}))

@@ -25,9 +25,6 @@ pub(crate) const DECADE: Duration = Duration::days(3_650);
 /// Certificates are backdated by this much, to tolerate clock skew.
 const TOLERANCE: Duration = Duration::hours(1);
 
-/// The file with the key for proofs of grants.
-pub(crate) const GRANT_KEYS: &str = "grant.keys";
-
 /// The names at which a server on this machine is always reached.
 const LOCAL: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
@@ -36,7 +33,7 @@ const LOCAL: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 ///
 /// The certificates are `ca`, `server` and one for each client, and `peer-ca` and `peer` for the
 /// members. Each has a file `.pem` and a private key `.key`. If `hosts` is empty, existing `server`
-/// and `peer` certificates are not checked. [`GRANT_KEYS`] is created too.
+/// and `peer` certificates are not checked.
 pub(crate) fn generate(
     directory: &Path,
     hosts: &[String],
@@ -59,12 +56,6 @@ pub(crate) fn generate(
         plan.add("peer-ca", &[peer])?;
     }
     plan.add("ca", &leaves)?;
-    if !only_clients && !plan.has_file(GRANT_KEYS) {
-        let mut key = [0; 32];
-        getrandom::fill(&mut key).map_err(Failure::other)?;
-        let digits = key.map(|byte| format!("{byte:02x}")).concat();
-        plan.files.push((directory.join(GRANT_KEYS), digits + "\n"));
-    }
     plan.write()
 }
 

@@ -115,6 +115,12 @@ pub struct StoreStatus {
     /// Identifies the database. Stores with the same id can be used together.
     #[cfg_attr(feature = "serde", serde(skip))]
     pub database_id: u64,
+    /// Identifies the counter that the cluster keeps for the database.
+    #[cfg_attr(feature = "serde", serde(skip))]
+    pub counter_id: u64,
+    /// The count of that counter in the database.
+    #[cfg_attr(feature = "serde", serde(skip))]
+    pub counter_count: u64,
     /// The id of the last restore that has begun. 0 if there was none.
     #[cfg_attr(feature = "serde", serde(skip))]
     pub restore_id: u64,
@@ -177,6 +183,8 @@ impl From<pb::StatusResponse> for StoreStatus {
             accepts_plain_text: raw.accepts_plain_text,
             mark_resets: raw.mark_resets,
             database_id: raw.database_id,
+            counter_id: raw.counter_id,
+            counter_count: raw.counter_count,
             restore_id: raw.restore_id,
             is_restore_unfinished: raw.is_restore_unfinished,
         }

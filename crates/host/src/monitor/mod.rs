@@ -292,8 +292,6 @@ impl Monitor {
         let mut limits = Vec::new();
         if let Some(daemon) = self.daemon() {
             let protection = daemon.protection();
-            let keys = protection.grant_keys.as_ref().map(|keys| keys.get().ids());
-            report.grant_key_ids = keys.unwrap_or_default();
             report.access_digest = protection.access_digest();
             report.accepts_plain_text = protection.accepts_plain_text;
             report.sync_p99_us = daemon.syncs().p99_us();

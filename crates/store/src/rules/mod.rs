@@ -27,7 +27,7 @@ use leasehold_types::{CheckedWrite, ClusterId, FencingToken, StoreRefusal};
 
 use crate::fault::StorageFault;
 use answer::{StoredAnswer, checksum};
-use mutations::{ValueStat, ValueStats, check};
+use mutations::{ValueStat, ValueStats, check, has_concurrent_write};
 
 /// Store-wide metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -126,7 +126,7 @@ pub(crate) fn decide<'a>(
     metadata: &Metadata,
     (floor, record): (Floor, &Record),
     request: &'a Request,
-    find: impl FnMut(&str) -> Result<Option<ValueStat>, StorageFault>,
+    mut find: impl FnMut(&str) -> Result<Option<ValueStat>, StorageFault>,
 ) -> Result<Decision<'a>, StorageFault> {
     let cluster_id = match request {
         Request::Write(CheckedWrite { cluster_id, .. }) | Request::Raise { cluster_id, .. } => {
@@ -156,6 +156,12 @@ pub(crate) fn decide<'a>(
         Ok(Admission::Repeat) => return decide_retry(request, record).map(Decision::Answer),
         Ok(Admission::Accept(mark)) => mark,
     };
+    let before = record.revision.max(metadata.first_revision);
+    if let Request::Write(write) = request
+        && has_concurrent_write(write, before, &mut find)?
+    {
+        return Ok(Decision::Answer(Err(StoreRefusal::ConcurrentWrite { revision: before })));
+    }
     let mut metadata = metadata.clone();
     if record.mark == Mark::NONE {
         if metadata.resources >= resources_max as u64 {
@@ -164,7 +170,6 @@ pub(crate) fn decide<'a>(
         }
         metadata.resources += 1;
     }
-    let before = record.revision.max(metadata.first_revision);
     let mut new = Record { mark, revision: before, answer: StoredAnswer::Nothing, ..*record };
     let (mut outcome, mut values) = (Ok(WriteResult { mark, revision: before }), None);
     if let Request::Write(write) = request {

@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 
 use leasehold_limits::table::{STORE_VALUE_BYTES, STORE_WRITTEN_BYTES};
-use leasehold_types::{CheckedMutation, MutationKind};
+use leasehold_types::{CheckedMutation, CheckedWrite, MutationKind};
 
 use super::answer::DataRefusal;
 
@@ -24,6 +24,24 @@ pub(crate) type ValueStats<'a> = HashMap<&'a str, Option<ValueStat>>;
 /// The length of a value. 0 if there is none.
 pub(crate) fn length(stat: Option<ValueStat>) -> u64 {
     stat.map_or(0, |stat| stat.bytes)
+}
+
+/// Whether a key of the write may have changed after its `unchanged_since`. `revision` is that of
+/// the resource. A missing key counts as changed, because a deleted key leaves no version.
+pub(super) fn has_concurrent_write<E>(
+    write: &CheckedWrite,
+    revision: u64,
+    mut find: impl FnMut(&str) -> Result<Option<ValueStat>, E>,
+) -> Result<bool, E> {
+    let Some(since) = write.unchanged_since.filter(|since| *since < revision) else {
+        return Ok(false);
+    };
+    for CheckedMutation { key, kind, .. } in &write.mutations {
+        if find(key)?.map_or(*kind != MutationKind::Delete, |stat| stat.version > since) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Computes the state of the changed keys after all mutations, without applying them. `find` looks

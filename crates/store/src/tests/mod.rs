@@ -142,6 +142,7 @@ pub(crate) fn write<const N: usize>(
     mutations: [CheckedMutation; N],
 ) -> Request {
     Request::Write(CheckedWrite {
+        unchanged_since: None,
         resource: ResourceName::new(resource).expect("tests use good names"),
         token: token(presented),
         sequence,

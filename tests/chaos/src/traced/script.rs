@@ -103,6 +103,7 @@ impl Script {
                     cluster_id: String::new(),
                     proof: Default::default(),
                     database_id: 0,
+                    unchanged_since: None,
                 };
                 StoreServiceClient::new(channel).write(request).await?;
                 Ok(0)
@@ -151,7 +152,12 @@ impl Script {
         let found = async {
             if self == Self::Store {
                 let cluster_id = "script".into();
-                let adopt = store::AdoptRequest { cluster_id, first_token: 1, database_id: 0 };
+                let adopt = store::AdoptRequest {
+                    cluster_id,
+                    first_token: 1,
+                    database_id: 0,
+                    is_new_cluster: true,
+                };
                 return StoreAdminServiceClient::new(channel.clone()).adopt(adopt).await.map(drop);
             }
             let mut node = AdminServiceClient::new(channel.clone());

@@ -186,7 +186,8 @@ impl Intervener {
     async fn raise_floor(&self, floor: u64) -> Result<(), Error> {
         let cluster_id = self.leases.cluster_id().await?.to_string();
         self.reporter.emit(SimEvent::RaisingFloor { floor });
-        let request = &AdoptRequest { cluster_id, first_token: floor, database_id: 0 };
+        let request =
+            &AdoptRequest { cluster_id, first_token: floor, database_id: 0, is_new_cluster: true };
         let adopt = |channel| async move {
             Ok(StoreAdminServiceClient::new(channel).adopt(request.clone()).await.map(drop)?)
         };

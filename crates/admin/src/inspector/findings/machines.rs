@@ -216,18 +216,6 @@ impl Checks<'_> {
         );
         let copy = "copy the same file to all servers";
         self.warn_if_different("access files", copy, |it| or_none(it.answer.access_digest.clone()));
-        self.warn_if_different("grant keys", copy, |it| or_none(it.answer.grant_key_ids.join("+")));
-        for Server { name, answer, .. } in self.responding_servers().filter(|it| it.is_store) {
-            let ids = &answer.grant_key_ids;
-            let is_refused =
-                |it: &&Server| it.answer.grant_key_ids.first().is_none_or(|id| !ids.contains(id));
-            let nodes = comma_separated(self.nodes().filter(is_refused).map(|node| &node.name));
-            if !ids.is_empty() && !nodes.is_empty() {
-                let problem = format!("the store {name} cannot verify the grants of {nodes}");
-                let remedy = "use the same `grant_keys` file, containing all keys, on all servers";
-                self.add(Down, "GRANT_KEY", [name, &problem, remedy]);
-            }
-        }
         self.check_protections();
     }
 
@@ -236,7 +224,6 @@ impl Checks<'_> {
     fn check_protections(&mut self) {
         let has_tls = |it: &Server| !it.answer.certificates.is_empty();
         let has_rules = |it: &Server| !it.answer.access_digest.is_empty();
-        let has_keys = |it: &Server| !it.answer.grant_key_ids.is_empty();
         let mut warn = |reason, lead: &str, remedy, is_affected: &dyn Fn(&Server) -> bool| {
             let affected = self.responding_servers().filter(|it| is_affected(it));
             let names = comma_separated(affected.map(|it| &it.name));
@@ -255,12 +242,6 @@ impl Checks<'_> {
             "every client that can connect is an admin, because these servers have no access rules",
             "set `access` in their configs, and restart them",
             &|it| has_tls(it) && !has_rules(it),
-        );
-        warn(
-            "NO_PROOFS",
-            "these stores accept forged tokens, because they do not ask for a proof",
-            "set the same `grant_keys` file on all nodes, and then on the stores",
-            &|it| it.is_store && (has_tls(it) || has_rules(it)) && !has_keys(it),
         );
     }
 

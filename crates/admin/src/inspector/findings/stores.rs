@@ -1,12 +1,12 @@
-//! Checks that the stores can write, belong to this cluster, and accept the tokens of live leases.
+//! Checks that the stores can write, belong to this cluster, and can ask it about tokens.
 
 use leasehold_client::StoreStatus;
 use leasehold_clock::first_token_now;
-use leasehold_types::{StoreRefusal, UNBOUND_REMEDY, UNFINISHED_RESTORE_REMEDY};
+use leasehold_types::{StoreRefusal, UNBOUND_CAUSE, UNBOUND_REMEDY, UNFINISHED_RESTORE_REMEDY};
 
 use super::Severity::{Degraded, Down, Warning};
-use super::{Checks, group_by_value, shell_word};
-use crate::inspector::survey::{RefusedLease, Server};
+use super::{Checks, group_by_value};
+use crate::inspector::survey::Server;
 
 impl Checks<'_> {
     pub(super) fn check_stores(&mut self, pinned: &str) {
@@ -30,14 +30,13 @@ impl Checks<'_> {
         }
         for server @ Server { name, answer, .. } in stores() {
             let Some((status, _)) = &server.store else { continue };
-            // A new lease would not help against a token that the cluster has not issued. If that
-            // was a floor and has been lowered since, the leases below the new floor stay refused.
-            let is_real = |mark: u64| last_token.is_none_or(|last| mark <= last + 1);
-            let floor = status.as_ref().map_or(0, |it| it.highest_floor());
-            for lease in &server.refused_leases.live {
-                if is_real(lease.mark) || is_real(floor) && lease.token < floor {
-                    self.report_refused_lease(lease);
-                }
+            if answer.has_cluster_gone_back {
+                let problem = format!(
+                    "the store {name} has noticed that the cluster went back to an older state, \
+                     so the cluster has forgotten leases that clients may still hold"
+                );
+                let remedy = "fenced data is safe; check other work for overlapping holders";
+                self.add(Warning, "CLUSTER_WENT_BACK", [name, &problem, remedy]);
             }
             let (severity, reason, problem, remedy) = match status {
                 Ok(it) if it.is_restore_unfinished => {
@@ -48,8 +47,8 @@ impl Checks<'_> {
                     (Down, "RESTORE_UNFINISHED", problem, UNFINISHED_RESTORE_REMEDY.into())
                 }
                 _ if answer.unready == StoreRefusal::Unbound.to_string() => {
-                    let problem = "is unbound: it is new, or has lost its data";
-                    (Down, "UNBOUND", problem.into(), format!("{UNBOUND_REMEDY} {adopt}"))
+                    let problem = format!("is unbound: {UNBOUND_CAUSE}");
+                    (Down, "UNBOUND", problem, format!("{UNBOUND_REMEDY} {adopt}"))
                 }
                 Ok(it) if !id.is_empty() && !["", id].contains(&&*it.cluster_id) => {
                     let own = &it.cluster_id;
@@ -83,28 +82,20 @@ impl Checks<'_> {
                     format!("did not report its status: {why}"),
                     "raise --timeout".into(),
                 ),
-                Ok(_) => {
-                    let Some(why) = &server.refused_leases.error else { continue };
-                    let problem = format!("may refuse live leases, which was not checked: {why}");
-                    (Warning, "NO_ANSWER", problem, "raise --timeout".into())
+                // If the nodes do not serve, their own findings name the cause.
+                Ok(_) if !answer.cluster_error.is_empty() && last_token.is_some() => {
+                    let problem = format!("cannot ask its cluster: {}", answer.cluster_error);
+                    let remedy = "check LEASEHOLD_ENDPOINTS and the credentials of the store, and \
+                                  give it the permission `store` on the nodes";
+                    let asks =
+                        |it: &Server| it.error.is_none() && it.answer.cluster_error.is_empty();
+                    let impact = if stores().any(asks) { Degraded } else { Down };
+                    (impact, "NO_CLUSTER", problem, remedy.into())
                 }
+                Ok(_) => continue,
             };
             self.add(severity, reason, [name, &format!("the store {name} {problem}"), &remedy]);
         }
-    }
-
-    /// The finding has no server, so that stores with one database report a lease only once.
-    fn report_refused_lease(&mut self, lease: &RefusedLease) {
-        let RefusedLease { resource, holder, token, .. } = lease;
-        let problem = format!(
-            "{holder} holds {resource} with token {token}, which the store refuses, so nobody can \
-             write there"
-        );
-        let remedy = format!(
-            "run `leasehold revoke {} --token {token} --reason 'the store refuses its token'`",
-            shell_word(resource)
-        );
-        self.add(Degraded, "LEASE_REFUSED", ["", &problem, &remedy]);
     }
 
     fn remedy_for_unknown_token(&self, store: &StoreStatus, last_token: Option<u64>) -> String {

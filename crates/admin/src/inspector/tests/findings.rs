@@ -61,10 +61,6 @@ fn certificates(left_ms: i64, missing_name: &str) -> Vec<Certificate> {
     vec![good.clone(), Certificate { begin_ms: end_ms - 1_000, end_ms, missing_name, ..good }]
 }
 
-fn set_keys(server: &mut FakeServer, ids: &str) {
-    server.diagnosis.grant_key_ids = ids.chars().map(String::from).collect();
-}
-
 fn use_limit(server: &mut FakeServer, used: u64) {
     server.diagnosis.limits.push(LimitUsage { name: "claims_max".into(), used, max: 100 });
 }
@@ -151,9 +147,6 @@ async fn each_fault_of_a_node_is_reported_from_its_threshold_on() {
         (|it| it.diagnosis.election_max_us = 1_000, "Warning SERVERS_DIFFER"),
         (|it| configure(it, "1s", ""), ""),
         (|it| configure(it, "2s", ""), "Warning SETTING_DIFFERS"),
-        (|it| set_keys(it, "ac"), "Warning SERVERS_DIFFER"),
-        (|it| set_keys(it, "ca"), "Down GRANT_KEY, Down GRANT_KEY, Warning SERVERS_DIFFER"),
-        (|it| set_keys(it, ""), "Down GRANT_KEY, Down GRANT_KEY, Warning SERVERS_DIFFER"),
         // The other nodes are more up to date.
         (|it| it.node().grace_period_remaining = Some(duration_from_ms(1)), ""),
         (|it| it.node().last_token = 1, ""),
@@ -171,8 +164,8 @@ async fn each_fault_of_a_store_is_reported_from_its_threshold_on() {
         (|it| it.store = None, "Warning NO_ANSWER"),
         (|it| it.diagnosis.node = Some(Default::default()), "Degraded WRONG_SERVER"),
         (|it| it.failure = Some(Failure::Timeout), "Degraded NO_ANSWER"),
-        (|it| set_keys(it, "b"), "Down GRANT_KEY, Warning SERVERS_DIFFER"),
-        (|it| set_keys(it, ""), "Warning SERVERS_DIFFER, Warning NO_PROOFS"),
+        (|it| it.diagnosis.cluster_error = "denied".into(), "Degraded NO_CLUSTER"),
+        (|it| it.diagnosis.has_cluster_gone_back = true, "Warning CLUSTER_WENT_BACK"),
         (|it| it.drift_ppm = 1_001, "Warning CLOCK_RATE"),
         (|it| it.latency_ms = 2_000, ""),
         (|it| it.latency_ms = 2_001, "Warning SLOW_ANSWER"),
@@ -184,11 +177,9 @@ async fn each_fault_of_a_store_is_reported_from_its_threshold_on() {
 async fn a_partly_secured_cluster_gets_a_warning_for_each_missing_protection() {
     for (stores, protections, expected) in [
         (2, "", ""),
-        (2, "tls", "Warning NO_ACCESS_RULES, Warning NO_PROOFS"),
-        (2, "rules", "Warning NO_PROOFS"),
-        (2, "tls rules", "Warning NO_PROOFS"),
-        (2, "tls keys", "Warning NO_ACCESS_RULES"),
-        (2, "tls rules keys", ""),
+        (2, "tls", "Warning NO_ACCESS_RULES"),
+        (2, "rules", ""),
+        (2, "tls rules", ""),
         (0, "tls rules", ""),
     ] {
         let mut servers = Cluster::new(3, 3, stores).servers();
@@ -196,8 +187,7 @@ async fn a_partly_secured_cluster_gets_a_warning_for_each_missing_protection() {
             for protection in protections.split_whitespace() {
                 match protection {
                     "tls" => server.diagnosis.certificates = certificates(900, ""),
-                    "rules" => server.diagnosis.access_digest = "1".into(),
-                    _ => set_keys(server, "a"),
+                    _ => server.diagnosis.access_digest = "1".into(),
                 }
             }
         }

@@ -172,7 +172,8 @@ async fn lock(
         let Request::Write(write) = request else { continue };
         for CheckedMutation { key, expected_version, kind } in &write.mutations {
             // Only these mutations depend on the stored value.
-            if expected_version.is_some() || matches!(kind, MutationKind::Append(_)) {
+            let is_conditional = expected_version.or(write.unchanged_since).is_some();
+            if is_conditional || matches!(kind, MutationKind::Append(_)) {
                 of.push(request.resource());
                 keys.push(key);
             }

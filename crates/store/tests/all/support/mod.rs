@@ -49,7 +49,12 @@ pub async fn start(config: Config) -> Store {
 }
 
 pub fn adopt(cluster_id: &str) -> pb::AdoptRequest {
-    pb::AdoptRequest { cluster_id: cluster_id.into(), first_token: 1, database_id: 0 }
+    pb::AdoptRequest {
+        cluster_id: cluster_id.into(),
+        first_token: 1,
+        database_id: 0,
+        is_new_cluster: true,
+    }
 }
 
 pub async fn start_unbound(config: Config) -> Store {
@@ -110,6 +115,7 @@ pub fn write<const N: usize>(
         cluster_id,
         proof: Default::default(),
         database_id: 0,
+        unchanged_since: None,
     }
 }
 

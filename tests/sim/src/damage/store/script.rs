@@ -117,6 +117,7 @@ pub(super) fn put(resource: &ResourceName, token: u64, sequence: u64, value: &st
     let kind = MutationKind::Put(value.to_owned().into());
     let key = (sequence % 4).to_string();
     CheckedWrite {
+        unchanged_since: None,
         resource: resource.clone(),
         token: FencingToken::new(token).expect("the script counts from 1"),
         sequence,

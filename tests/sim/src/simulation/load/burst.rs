@@ -227,6 +227,7 @@ impl Scenario {
                 cluster_id: String::new(),
                 proof: Default::default(),
                 database_id: 0,
+                unchanged_since: None,
             };
             pb_store::WriteStreamRequest { attempt: sequence, write: Some(write) }
         });
