@@ -12,6 +12,8 @@ use leasehold_types::{
 };
 
 use crate::settings::SettingsChange;
+use crate::stores::StoreCounter;
+use crate::version::DataVersion;
 
 /// A command to the state machine, from a client or from the leader itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -108,6 +110,17 @@ pub enum Command {
         /// The longest time that may remain, from the lease time of this command.
         remaining_ms: u64,
     },
+    /// Changes the counter of a store's database by compare-and-swap.
+    SwapStoreCounter {
+        /// The counter's id.
+        id: u64,
+        /// The expected counter, or `None` for a new one.
+        from: Option<StoreCounter>,
+        /// The new counter.
+        to: StoreCounter,
+    },
+    /// Raises the epoch from which the key for proofs is derived.
+    RotateProofKey,
     /// A no-op. The leader proposes it to commit a new lease time, so that overdue claims expire.
     Pulse,
 }
@@ -120,6 +133,14 @@ impl Command {
     /// so that a flood of other commands cannot make leases expire.
     pub const fn is_renewal(&self) -> bool {
         matches!(self, Self::Renew(_))
+    }
+
+    /// The oldest data version that has this command.
+    pub const fn since_version(&self) -> DataVersion {
+        match self {
+            Self::SwapStoreCounter { .. } | Self::RotateProofKey => DataVersion::V2,
+            _ => DataVersion::OLDEST,
+        }
     }
 
     /// Upper bound of the command's size in a batch. Each item of a renewal counts as a whole
@@ -140,10 +161,12 @@ impl Command {
             }
             // The command carries both the old and the new settings.
             Self::Configure(_) => 2 * Self::BASE_BYTES,
+            Self::SwapStoreCounter { .. } => Self::BASE_BYTES,
             Self::Cancel { .. }
             | Self::Withdraw { .. }
             | Self::Disconnect { .. }
             | Self::ShortenGracePeriod { .. }
+            | Self::RotateProofKey
             | Self::Pulse => 0,
         };
         Self::BASE_BYTES + variable
@@ -221,6 +244,17 @@ pub enum Answer {
         done: bool,
         /// The time that remains of the grace period.
         remaining_ms: u64,
+    },
+    /// The result of `SwapStoreCounter`.
+    Swapped {
+        /// False if the stored counter differs from `from` or is retired, or if there is no room
+        /// for a new one.
+        done: bool,
+    },
+    /// The result of `RotateProofKey`.
+    Rotated {
+        /// The new epoch.
+        epoch: u64,
     },
     /// The result of `Pulse`.
     Pulsed,

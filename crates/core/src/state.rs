@@ -1,6 +1,7 @@
 //! The replicated state, and how a log entry changes it.
 
 use alloc::vec::Vec;
+use core::ops::RangeInclusive;
 
 use leasehold_types::{
     Caller, ConnectionTag, EndReason, Event, EventDetails, EventKind, FencingToken, LeaseKind,
@@ -13,11 +14,16 @@ use crate::command::{Answer, ApplyResult, Command, Outcome, Renewals};
 use crate::ended_ids::{EndedId, EndedIds};
 use crate::index::Handle;
 use crate::settings::{Settings, SettingsChange};
+use crate::stores::Stores;
 use crate::version::DataVersion;
 
 /// The largest lease time at which a batch is applied. Any ttl, wait or retention time can be added
 /// to it without overflow.
 pub(crate) const NOW_MAX: LeaseTime = LeaseTime(u64::MAX - 2 * LeaseTtl::MAX.as_ms());
+
+/// The tokens that a wall clock can show: from the year 2004 until 2242. A cluster with smaller
+/// tokens was started without the clock. JSON parsers that use 64-bit floats round larger ones.
+const CLOCK_TOKENS: RangeInclusive<u64> = 1 << 50..=1 << 53;
 
 /// The replicated state of a cluster: every live claim, the ids of ended claims, and the counters.
 ///
@@ -31,6 +37,7 @@ pub struct LeaseState {
     pub(crate) counters: Counters,
     pub(crate) claims: Claims,
     pub(crate) ended_ids: EndedIds,
+    pub(crate) stores: Stores,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,6 +49,9 @@ pub(crate) struct Counters {
     pub(crate) revision: Revision,
     /// The token of the next grant. Every issued token is smaller, so `u64::MAX` is never issued.
     pub(crate) next_token: FencingToken,
+    /// The newest token that was issued. Before the first grant, it is one less than the first
+    /// token. Only a skip makes it differ from `next_token - 1`.
+    pub(crate) last_token: u64,
     /// Nothing is granted before this lease time, because clients may still hold leases of an
     /// earlier cluster.
     pub(crate) grace_period_end: LeaseTime,
@@ -66,10 +76,18 @@ impl LeaseState {
             expiry_cursor: None,
             revision: Revision(0),
             next_token: FencingToken::new(1).expect("1 is a token"),
+            last_token: 0,
             grace_period_end: LeaseTime(0),
         };
         let (claims, ended_ids) = (Claims::default(), EndedIds::default());
-        Self { version: DataVersion::OLDEST, settings, counters, claims, ended_ids }
+        Self {
+            version: DataVersion::OLDEST,
+            settings,
+            counters,
+            claims,
+            ended_ids,
+            stores: Stores::default(),
+        }
     }
 
     /// The state of a new cluster that replaces a lost cluster. Clients may still hold leases of
@@ -90,6 +108,7 @@ impl LeaseState {
     ) -> Self {
         let mut state = Self::new(settings);
         state.counters.next_token = first_token;
+        state.counters.last_token = first_token.get() - 1;
         state.counters.revision = Revision(first_token.get() - 1);
         state.counters.grace_period_end = state.counters.now.plus_ms(grace_period_ms);
         state
@@ -145,6 +164,15 @@ impl LeaseState {
         };
         let outcomes = batch.iter().map(others).collect();
         ApplyResult { outcomes, events, renewals: counted }
+    }
+
+    /// Raises the next token to the token of the current time. If all disks of the cluster went
+    /// back, it has forgotten some of the tokens that it issued, but they are all smaller.
+    pub(crate) fn skip_tokens(&mut self, to: FencingToken) {
+        let from = self.counters.next_token;
+        if from < to && [from, to].iter().all(|token| CLOCK_TOKENS.contains(&token.get())) {
+            self.counters.next_token = to;
+        }
     }
 
     /// Whether a counter could overflow if this many commands are applied at `at`. Every command
@@ -206,6 +234,8 @@ impl LeaseState {
             Command::Renew(_)
             | Command::Configure(_)
             | Command::ShortenGracePeriod { .. }
+            | Command::SwapStoreCounter { .. }
+            | Command::RotateProofKey
             | Command::Pulse => None,
         };
         self.expire_if_due(named, events);
@@ -267,6 +297,8 @@ impl LeaseState {
             Command::ShortenGracePeriod { remaining_ms } => {
                 Ok(self.shorten_grace_period(*remaining_ms))
             }
+            Command::SwapStoreCounter { id, from, to } => Ok(self.stores.swap(*id, *from, *to)),
+            Command::RotateProofKey => Ok(self.stores.rotate_proof_key()),
             Command::Pulse => Ok(Answer::Pulsed),
             Command::Renew(_) => unreachable!("renewals were applied first"),
         };
@@ -434,6 +466,7 @@ impl LeaseState {
         let token = self.counters.next_token;
         let next = token.get().checked_add(1).and_then(FencingToken::new);
         self.counters.next_token = next.expect("a batch that could exhaust tokens is refused");
+        self.counters.last_token = token.get();
         token
     }
 

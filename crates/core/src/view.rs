@@ -1,5 +1,6 @@
 //! Read access to the state.
 
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::ops::Bound;
 
@@ -13,6 +14,7 @@ use crate::index::Handle;
 use crate::resource::{Position, Resource};
 use crate::settings::Settings;
 use crate::state::LeaseState;
+use crate::stores::StoreCounter;
 use crate::version::DataVersion;
 
 /// The maximum number of claims that one page of [`LeaseState::list_claims`] visits.
@@ -84,6 +86,44 @@ impl LeaseState {
     /// The token of the next grant. Every token issued is below it.
     pub fn next_token(&self) -> FencingToken {
         self.counters.next_token
+    }
+
+    /// The newest token that was issued. Before the first grant, it is one less than the cluster's
+    /// first token.
+    pub fn last_token(&self) -> Option<FencingToken> {
+        FencingToken::new(self.counters.last_token)
+    }
+
+    /// The counters of the stores' databases, by id.
+    pub fn store_counters(&self) -> &BTreeMap<u64, StoreCounter> {
+        &self.stores.counters
+    }
+
+    /// The epoch from which the key for proofs is derived. It is 0 in a new cluster.
+    pub fn proof_epoch(&self) -> u64 {
+        self.stores.proof_epoch
+    }
+
+    /// The oldest live lease with this token, and its owner.
+    pub fn lease_by_token(&self, token: FencingToken) -> Option<(ClaimAnswer, Caller)> {
+        let handle = self.claims.find_by_token(token)?;
+        Some((self.answer(handle), self.claims.get(handle).caller))
+    }
+
+    /// The next `limit` resources after the name `after`, in byte order. Each has the distinct
+    /// tokens of its live leases, the oldest first: one for all readers, and one for each slot.
+    pub fn list_tokens(
+        &self,
+        after: Option<&str>,
+        limit: usize,
+    ) -> Vec<(ResourceName, Vec<FencingToken>)> {
+        let tokens = |resource: &Resource| {
+            let distinct = if self.claims.has_slots(resource) { usize::MAX } else { 1 };
+            let leases = resource.leases().take(distinct);
+            leases.filter_map(|handle| self.claims.get(handle).token()).collect()
+        };
+        let resources = self.claims.resources(after.map_or(Bound::Unbounded, Bound::Excluded));
+        resources.take(limit).map(|(name, resource)| (name.clone(), tokens(resource))).collect()
     }
 
     /// The end of the grace period. Until then, no lease is granted, because clients may still hold

@@ -305,6 +305,8 @@ fn reply(config: &Config, request: &Message, answer: &Answer) -> Reply {
         Answer::Configured { .. }
         | Answer::Disconnected { .. }
         | Answer::Shortened { .. }
+        | Answer::Swapped { .. }
+        | Answer::Rotated { .. }
         | Answer::ReleasedPart { .. }
         | Answer::Forbidden(_)
         | Answer::Pulsed => {

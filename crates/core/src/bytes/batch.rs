@@ -2,13 +2,14 @@
 
 use alloc::vec::Vec;
 
-use leasehold_types::{Acquire, Caller, LeaseTime, Renew};
+use leasehold_types::{Acquire, Caller, FencingToken, LeaseTime, Renew};
 
 use crate::bytes::codec::{DecodeError, Document, Reader, Writer, bad};
 use crate::bytes::layout::{Field, enum_layout, struct_layout};
 use crate::command::{ApplyResult, Author, Command};
 use crate::settings::SettingsChange;
 use crate::state::LeaseState;
+use crate::stores::StoreCounter;
 use crate::version::DataVersion;
 
 /// One log entry: many commands that are applied at the same lease time.
@@ -18,6 +19,9 @@ pub struct Batch {
     pub version: DataVersion,
     /// The timestamp: the leader's lease time, read after the batch's last command arrived.
     pub at: LeaseTime,
+    /// The token of the current time, in the first entries of a term. The next token is raised to
+    /// it before anything else is applied. Always `None` before [`DataVersion::V2`].
+    pub skip_to: Option<FencingToken>,
     /// The commands, in the order in which they arrived.
     pub commands: Vec<Command>,
 }
@@ -27,6 +31,9 @@ impl Batch {
     pub fn encode(&self) -> Vec<u8> {
         let mut writer = Writer::new(Document::Batch, self.version);
         writer.field(&self.at);
+        if self.version >= DataVersion::V2 {
+            writer.field(&self.skip_to);
+        }
         writer.fields(&self.commands);
         writer.finish()
     }
@@ -34,8 +41,8 @@ impl Batch {
     /// Reads a log entry.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(Document::Batch, bytes)?;
-        let (version, at) = (reader.version, reader.field()?);
-        let batch = Self { version, at, commands: reader.field()? };
+        let (version, at, skip_to) = (reader.version, reader.field()?, read_skip(&mut reader)?);
+        let batch = Self { version, at, skip_to, commands: reader.field()? };
         reader.finish().map(|()| batch)
     }
 
@@ -44,16 +51,24 @@ impl Batch {
     pub fn check(bytes: &[u8]) -> Result<(), DecodeError> {
         let mut reader = Reader::new(Document::Batch, bytes)?;
         reader.field::<LeaseTime>()?;
+        read_skip(&mut reader)?;
         let commands = reader.length("list", Command::BYTES_MIN)?;
         (0..commands).try_for_each(|_| reader.field::<Command>().map(drop))?;
         reader.finish()
     }
 }
 
+fn read_skip(reader: &mut Reader<'_>) -> Result<Option<FencingToken>, DecodeError> {
+    if reader.version >= DataVersion::V2 { reader.field() } else { Ok(None) }
+}
+
 impl LeaseState {
     /// Applies one log entry by the rules of its version.
     pub fn apply_batch(&mut self, batch: &Batch) -> ApplyResult {
         self.version = self.version.max(batch.version);
+        if let Some(token) = batch.skip_to {
+            self.skip_tokens(token);
+        }
         self.apply(batch.at, &batch.commands)
     }
 }
@@ -86,10 +101,13 @@ enum_layout!(Command, "command" {
     10 => Revoke { resource, token },
     11 => Disconnect { request, last_request },
     12 => ShortenGracePeriod { remaining_ms },
+    13 since V2 => SwapStoreCounter { id, from, to },
+    14 since V2 => RotateProofKey,
 });
 
 struct_layout!(Renew { tokens, requests, caller });
 struct_layout!(SettingsChange { from, to });
+struct_layout!(StoreCounter { count, value, floor, is_retired });
 struct_layout!(Author { caller, may_hold });
 
 impl Field for Acquire {

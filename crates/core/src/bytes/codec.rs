@@ -93,6 +93,8 @@ impl core::fmt::Display for Document {
 
 pub(crate) struct Writer {
     bytes: Vec<u8>,
+    /// The version in which the document is written.
+    pub(crate) version: DataVersion,
 }
 
 impl Writer {
@@ -103,7 +105,7 @@ impl Writer {
     /// Starts a document at the end of `bytes`.
     pub(crate) fn after(mut bytes: Vec<u8>, document: Document, version: DataVersion) -> Self {
         bytes.extend([document as u8, version.number()]);
-        Self { bytes }
+        Self { bytes, version }
     }
 
     pub(crate) fn finish(self) -> Vec<u8> {
@@ -298,7 +300,7 @@ mod tests {
     proptest! {
         #[test]
         fn numbers_survive_a_round_trip(number: u64, shift in 0_u32..64) {
-            let mut writer = Writer { bytes: Vec::new() };
+            let mut writer = Writer { bytes: Vec::new(), version: DataVersion::NEWEST };
             writer.number(number >> shift);
             prop_assert_eq!(read(&writer.finish()), Ok(number >> shift));
         }
@@ -306,7 +308,7 @@ mod tests {
         #[test]
         fn a_decoded_number_encodes_to_the_same_bytes(bytes: Vec<u8>) {
             if let Ok(number) = read(&bytes) {
-                let mut writer = Writer { bytes: Vec::new() };
+                let mut writer = Writer { bytes: Vec::new(), version: DataVersion::NEWEST };
                 writer.number(number);
                 prop_assert_eq!(writer.finish(), bytes);
             }

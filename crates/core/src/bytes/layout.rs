@@ -38,10 +38,12 @@ macro_rules! struct_layout {
 }
 
 /// Encodes an enum as a tag byte and the variant's fields. `$what` names the enum in errors. The
-/// numbers are part of the format: append, never renumber.
+/// numbers are part of the format: append, never renumber. A tag with `since` is unknown in
+/// documents of older versions.
 macro_rules! enum_layout {
     ($type:ty, $what:literal {
-        $($tag:literal => $variant:ident $({ $($field:ident),+ })? $(($inner:ident))?,)+
+        $($tag:literal $(since $version:ident)? =>
+            $variant:ident $({ $($field:ident),+ })? $(($inner:ident))?,)+
     }) => {
         impl Field for $type {
             fn write(&self, writer: &mut Writer) {
@@ -56,7 +58,7 @@ macro_rules! enum_layout {
 
             fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
                 match reader.byte($what)? {
-                    $($tag => {
+                    $($tag $(if reader.version >= DataVersion::$version)? => {
                         $($(let $field = reader.field()?;)+)?
                         $(let $inner = reader.field()?;)?
                         Ok(Self::$variant $({ $($field),+ })? $(($inner))?)

@@ -55,6 +55,8 @@ enum_layout!(Answer, "answer" {
     9 => Forbidden(resource),
     10 => Disconnected { done },
     11 => Shortened { done, remaining_ms },
+    12 since V2 => Swapped { done },
+    13 since V2 => Rotated { epoch },
 });
 
 enum_layout!(Result<ClaimAnswer, Refusal>, "renewed item" {

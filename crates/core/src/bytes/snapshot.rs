@@ -20,6 +20,7 @@ use crate::index::ClaimSlab;
 use crate::invariants;
 use crate::settings::Settings;
 use crate::state::{Counters, LeaseState, NOW_MAX};
+use crate::stores::{STORE_COUNTERS_MAX, StoreCounter, Stores};
 use crate::version::DataVersion;
 
 /// A copy-on-write snapshot of the state at one revision, made by [`LeaseState::freeze`].
@@ -32,6 +33,7 @@ pub struct FrozenState {
     ended: FrozenEndedIds,
     principals: Vec<(Caller, PrincipalName)>,
     revoked: Vec<FencingToken>,
+    stores: Stores,
     /// A generous estimate of the encoded size.
     bytes: usize,
 }
@@ -60,6 +62,7 @@ impl FrozenState {
         let ended: Vec<&EndedId> = self.ended.iter().collect();
         writer.list(ended.into_iter(), |writer, id| id.write(writer));
         writer.field(&self.revoked);
+        writer.field(&self.stores);
         writer.finish()
     }
 }
@@ -77,6 +80,7 @@ impl LeaseState {
             ended: self.ended_ids.freeze(),
             principals: named.map(|(caller, it)| (*caller, it.principal.clone())).collect(),
             revoked: self.claims.revoked.iter().copied().collect(),
+            stores: self.stores.clone(),
             bytes: self.claims.bytes as usize + 80 * self.claims.len() + 40 * self.ended_ids.len(),
         }
     }
@@ -102,7 +106,7 @@ impl LeaseState {
         for _ in 0..reader.length("ended ids", EndedId::BYTES_MIN)? {
             let _: EndedId = reader.field()?;
         }
-        let _: Vec<FencingToken> = reader.field()?;
+        let _: (Vec<FencingToken>, Stores) = reader.field()?;
         reader.finish()
     }
 
@@ -122,9 +126,9 @@ impl LeaseState {
             return Err(DecodeError::BrokenInvariant { name: invariants::I5 });
         }
         claims.revoked = revoked.into_iter().collect();
-        let version = reader.version;
+        let (version, stores) = (reader.version, reader.field()?);
         reader.finish()?;
-        let state = Self { version, settings, counters, claims, ended_ids };
+        let state = Self { version, settings, counters, claims, ended_ids, stores };
         match state.broken_invariants().first() {
             None => Ok(state),
             Some(name) => Err(DecodeError::BrokenInvariant { name }),
@@ -197,13 +201,56 @@ fn check_settings(settings: &Settings) -> Result<(), DecodeError> {
     settings.check().map_err(|why| bad("settings", why))
 }
 
-struct_layout!(
-    Counters { now, expiry_cursor, revision, next_token, grace_period_end },
-    check: check_counters
-);
+impl Field for Counters {
+    fn write(&self, writer: &mut Writer) {
+        let Self { now, expiry_cursor, revision, next_token, last_token, grace_period_end } = self;
+        writer.field(now);
+        writer.field(expiry_cursor);
+        writer.field(revision);
+        writer.field(next_token);
+        writer.field(grace_period_end);
+        if writer.version >= DataVersion::V2 {
+            writer.field(last_token);
+        }
+    }
 
-fn check_counters(counters: &Counters) -> Result<(), DecodeError> {
-    if counters.now > NOW_MAX { Err(bad("lease time", counters.now)) } else { Ok(()) }
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let (now, expiry_cursor, revision) = (reader.field()?, reader.field()?, reader.field()?);
+        let (next_token, grace_period_end) = (reader.field::<FencingToken>()?, reader.field()?);
+        let may_skip = reader.version >= DataVersion::V2;
+        let last_token = if may_skip { reader.field()? } else { next_token.get() - 1 };
+        if now > NOW_MAX {
+            return Err(bad("lease time", now));
+        }
+        if last_token >= next_token.get() {
+            return Err(bad("last token", last_token));
+        }
+        Ok(Self { now, expiry_cursor, revision, next_token, last_token, grace_period_end })
+    }
+}
+
+/// Has no bytes before [`DataVersion::V2`].
+impl Field for Stores {
+    fn write(&self, writer: &mut Writer) {
+        if writer.version >= DataVersion::V2 {
+            writer.field(&self.proof_epoch);
+            writer.list(self.counters.iter(), |writer, (id, it)| writer.field(&(*id, *it)));
+        }
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        if reader.version < DataVersion::V2 {
+            return Ok(Self::default());
+        }
+        let (proof_epoch, counters): (u64, Vec<(u64, StoreCounter)>) = reader.field()?;
+        if counters.len() > STORE_COUNTERS_MAX {
+            return Err(bad("number of store counters", counters.len()));
+        }
+        if !counters.is_sorted_by(|a, b| a.0 < b.0) {
+            return Err(bad("store counters", "ids that do not ascend"));
+        }
+        Ok(Self { proof_epoch, counters: counters.into_iter().collect() })
+    }
 }
 
 struct_layout!(

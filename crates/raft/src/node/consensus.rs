@@ -39,6 +39,7 @@ pub(crate) trait Consensus: Any + Send + Sync {
         reply: Reply,
     ) -> Result<(), Fault>;
     fn wake_proposer(&self);
+    fn proof_epoch(&self) -> u64;
     fn latencies(&self) -> LatencyReport;
     fn measurements(&self) -> Measurements;
     fn committed_members(&self) -> Option<CommittedMembers>;
@@ -74,6 +75,10 @@ impl<RT: AsyncRuntime> Consensus for Members<RT> {
 
     fn wake_proposer(&self) {
         self.read_indexes.queue.wake_proposer();
+    }
+
+    fn proof_epoch(&self) -> u64 {
+        self.replica.progress.borrow().summary.as_ref().map_or(0, |summary| summary.proof_epoch)
     }
 
     fn latencies(&self) -> LatencyReport {

@@ -193,6 +193,11 @@ impl Node {
         self.inner.status.borrow().clone()
     }
 
+    /// The epoch of the key for proofs in this node's state, which may lag behind the leader's.
+    pub fn proof_epoch(&self) -> u64 {
+        self.inner.consensus.proof_epoch()
+    }
+
     /// The measured latencies of this node's disk and of its links to the other members.
     pub fn latencies(&self) -> LatencyReport {
         self.inner.consensus.latencies()

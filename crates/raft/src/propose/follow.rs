@@ -9,9 +9,9 @@ use leasehold_core::{DataVersion, Outcome, decode_outcomes, encode_commands};
 use leasehold_types::Fault;
 use openraft_rt::{AsyncRuntime, Instant, Select2};
 
-use super::Proposer;
 use super::in_flight::{BatchResult, PendingBatch, Target};
 use super::queued::QueuedCommand;
+use super::{Proposer, refuse_too_new};
 use crate::config::Member;
 use crate::library::wire::fault_from_wire;
 use crate::peer::transport::{Lane, PeerFault, rpc};
@@ -26,6 +26,10 @@ impl<RT: AsyncRuntime> Proposer<RT> {
                 return;
             }
             let version = self.version_supported_by(leader);
+            let batch = refuse_too_new(batch, version);
+            if batch.is_empty() {
+                continue;
+            }
             let (commands, waiters) = batch.into_iter().map(|it| (it.command, it.waiter)).unzip();
             let pending = PendingBatch { commands, waiters };
             let batch = forward(self.replica.clone(), leader.clone(), version, pending);

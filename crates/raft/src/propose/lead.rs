@@ -10,10 +10,10 @@ use openraft::raft::ClientWriteResult;
 use openraft::type_config::alias::OneshotReceiverOf;
 use openraft_rt::{AsyncRuntime, Instant};
 
-use super::Proposer;
 use super::in_flight::PendingBatch;
 use super::lease_clock::LeaseClock;
 use super::queued::QueuedCommand;
+use super::{Proposer, refuse_too_new};
 use crate::library::types::{Leadership, LogData, Types};
 use crate::replica::Raft;
 use crate::state_machine::progress::{Anchor, StateSummary};
@@ -45,10 +45,15 @@ impl<RT: AsyncRuntime> Proposer<RT> {
                 }
                 return;
             }
+            let version = self.version(&summary);
+            let batch = refuse_too_new(batch, version);
+            if batch.is_empty() {
+                continue;
+            }
             // The timestamp must not be older than any command, so the clock is read after the
             // batch was taken.
             at = self.advance_clock(summary.at);
-            self.propose(term, self.version(&summary), at, batch).await;
+            self.propose(term, version, at, batch).await;
         }
     }
 
@@ -95,7 +100,7 @@ impl<RT: AsyncRuntime> Proposer<RT> {
     ) {
         let (commands, waiters) =
             queued.into_iter().map(|queued| (queued.command, queued.waiter)).unzip();
-        let batch = Batch { version, at, commands };
+        let batch = Batch { version, at, skip_to: None, commands };
         let data = LogData::from_batch(&batch);
         self.last_stamp = self.last_stamp.max(at);
         self.proposing += 1;
@@ -122,7 +127,7 @@ impl<RT: AsyncRuntime> Proposer<RT> {
     async fn pulse(&mut self, term: u64, summary: &StateSummary) {
         let at = self.advance_clock(summary.at);
         let version = self.version(summary);
-        let batch = Batch { version, at, commands: vec![Command::Pulse] };
+        let batch = Batch { version, at, skip_to: None, commands: vec![Command::Pulse] };
         self.last_stamp = at;
         self.proposing += 1;
         let data = LogData::from_batch(&batch);
@@ -134,6 +139,10 @@ impl<RT: AsyncRuntime> Proposer<RT> {
         if summary.has_overdue_claims && self.proposing == 0 {
             // One entry expires a limited number of claims. If overdue claims are left and no other
             // entry is in flight, a pulse must expire them immediately.
+            return summary.at;
+        }
+        if self.proposing == 0 && self.version(summary) > summary.version {
+            // An idle cluster must reach the new version too.
             return summary.at;
         }
         let newest = self.last_stamp.max(summary.at);
@@ -308,7 +317,7 @@ mod tests {
             let members: &Members<SimRuntime> = consensus.downcast_ref().expect("its runtime");
             let term = node.status().term;
             let (version, at) = (DataVersion::NEWEST, LeaseTime(1));
-            let pulse = Batch { version, at, commands: vec![Command::Pulse] };
+            let pulse = Batch { version, at, skip_to: None, commands: vec![Command::Pulse] };
             for (under, is_taken) in [(term - 1, false), (term + 1, false), (term, true)] {
                 let data = LogData::from_batch(&pulse);
                 let (taken, outcome) = submit(&members.replica.raft, under, data).await;

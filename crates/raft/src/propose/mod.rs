@@ -30,7 +30,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use leasehold_clock::Clock;
-use leasehold_core::Command;
+use leasehold_core::{Command, DataVersion};
 use leasehold_host::requeue;
 use leasehold_limits::table::QUEUE_WAIT;
 use leasehold_types::{Fault, LeaseTime, Source};
@@ -260,6 +260,17 @@ impl<RT: AsyncRuntime> Proposer<RT> {
         }
         idle.max(SHORTEST_SLEEP)
     }
+}
+
+/// Refuses the commands that `version` does not have, and returns the others.
+fn refuse_too_new<I>(
+    mut batch: Vec<QueuedCommand<I>>,
+    version: DataVersion,
+) -> Vec<QueuedCommand<I>> {
+    for queued in batch.extract_if(.., |queued| queued.command.since_version() > version) {
+        queued.waiter.answer(Err(Fault::OutdatedMember));
+    }
+    batch
 }
 
 /// Shortest interval between two batches while others are in flight.

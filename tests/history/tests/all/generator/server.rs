@@ -166,6 +166,8 @@ impl Simulation {
             CoreAnswer::ReleasedPart { .. } => unreachable!("the groups are small"),
             CoreAnswer::Configured { .. }
             | CoreAnswer::Disconnected { .. }
+            | CoreAnswer::Swapped { .. }
+            | CoreAnswer::Rotated { .. }
             | CoreAnswer::Shortened { .. } => {
                 unreachable!("nobody changes the settings")
             }
