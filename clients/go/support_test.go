@@ -167,7 +167,7 @@ func startCluster(t *testing.T, settings string, options ...string) string {
 	input, err := node.StdinPipe()
 	must(t, errors.Join(err, node.Start()))
 	t.Cleanup(func() { must(t, errors.Join(input.Close(), node.Wait())) })
-	init := []string{"cluster", "init", "--timeout", testTimeout.String(), "--single", startRelay(t, address).address}
+	init := []string{"cluster", "init", "--skip-wait", "--timeout", testTimeout.String(), "--single", startRelay(t, address).address}
 	// Without LEASEHOLD_STORE, because that store belongs to the main cluster.
 	initialise := exec.Command(binary, append(init, options...)...)
 	initialise.Env = node.Env

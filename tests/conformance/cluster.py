@@ -83,7 +83,7 @@ class Cluster:
         self.access = {address: file for address, file in zip([*self.addresses, self.store], files.values(), strict=True) if address}
         self.options += ["--store", self.store] if has_store else []
         single = ["--single"] if size == 1 else []
-        self.run("cluster", "--timeout", f"{testkit.TIMEOUT}s", "init", *single, *self.addresses)
+        self.run("cluster", "--timeout", f"{testkit.TIMEOUT}s", "init", "--skip-wait", "--grace-period=0s", *single, *self.addresses)
         leader = wait_for(self.leader, "a leader", testkit.TIMEOUT)
         pairs.sort(key=lambda pair: pair[0].address != leader)
         self.nodes, self.relays = [node for node, _ in pairs], [relay for _, relay in pairs]

@@ -19,6 +19,7 @@ mod lease_service;
 mod linux;
 mod lock;
 mod logs;
+mod lost_cluster;
 mod members;
 mod operators;
 mod other_cluster;

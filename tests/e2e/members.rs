@@ -221,7 +221,7 @@ async fn operator_mistakes_are_refused_and_change_nothing() {
         wait_for_status(&cluster, at, |status| status.members.is_empty()).await;
     }
     let ours = format!("--endpoints={one},{two}");
-    run_ok(&cluster, &[&ours, "init", "--single", &foreign]).await;
+    run_ok(&cluster, &[&ours, "init", "--skip-wait", "--single", &foreign]).await;
     let backup = cluster.directory().join("backup").display().to_string();
     run_ok(&cluster, &["--endpoints", &foreign, "backup", &backup]).await;
     let restore = ["restore", &backup, "--grace-period=0s"];

@@ -17,7 +17,8 @@ async fn id_of(cluster: &Cluster, node: usize) -> String {
 
 /// Initialises a single-node cluster on a new node. Returns the cluster id.
 async fn init_single_node(cluster: &Cluster, node: usize, more: &[&str]) -> String {
-    let init = ["cluster", "init", "--single", "--timeout", "30s", cluster.address(node)];
+    let init =
+        ["cluster", "init", "--skip-wait", "--single", "--timeout=30s", cluster.address(node)];
     let output = cluster.cli(&[&init, more].concat()).await;
     assert!(output.status.success(), "{output:?}");
     id_of(cluster, node).await
@@ -172,7 +173,7 @@ async fn only_an_unpinned_client_without_leases_switches_to_a_restored_cluster()
     watch.next().await.expect("the standby joins the queue").unwrap();
 
     cluster.start_wiped(node);
-    let new = init_single_node(&cluster, node, &[]).await;
+    let new = init_single_node(&cluster, node, &["--grace-period=0s"]).await;
     let observed = observer.next().await.unwrap();
     assert!(observed.is_none_or(|next| next.token > leader.token()));
     let ended = watch.next().await.unwrap();

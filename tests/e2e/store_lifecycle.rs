@@ -45,8 +45,9 @@ async fn status_fails_for_an_unbound_store_and_for_a_cluster_whose_disk_was_roll
     }
     // A dead store makes `init` fail, but only after it has bound the other store.
     let stores = format!("--store 127.0.0.1:9,{}", cluster.store_address());
-    let init =
-        format!("{at} {stores} --timeout 3s cluster init --single {}", cluster.address(node));
+    // The tokens are ahead of the clock, so that a new leader skips none.
+    let nodes = format!("--single {} --above {}", cluster.address(node), 1_u64 << 52);
+    let init = format!("{at} {stores} --timeout 3s cluster init --skip-wait {nodes}");
     let binds = async || {
         let output = cluster.cli(&Vec::from_iter(init.split(' '))).await;
         assert_eq!(output.status.code(), Some(69), "{output:?}");

@@ -28,7 +28,7 @@ def secured():
         node, store = new_node(directory, settings), Daemon(directory, "store", "store", settings).start(LEASEHOLD)
         tls = {"ca": certs / "ca.pem", "cert": certs / "app.pem", "key": certs / "app.key"}
         options = [f"--{name}={file}" for name, file in tls.items()]
-        run(LEASEHOLD, "cluster", "init", "--timeout=300s", "--single", node.address, "--store", store.address, *options)
+        run(LEASEHOLD, "cluster", "init", "--timeout=300s", "--skip-wait", "--single", node.address, "--store", store.address, *options)
         yield node.address, store.address, tls
 
 
@@ -123,7 +123,7 @@ def test_an_unknown_reason_is_kept_and_is_a_refusal_only_if_nothing_was_applied(
             await (await asyncio.start_server(serve, "127.0.0.1", {port})).serve_forever()
         asyncio.run(main())
     """)
-    run(LEASEHOLD, "cluster", "init", "--timeout=300s", "--single", node, env={"PATH": os.environ["PATH"]})
+    run(LEASEHOLD, "cluster", "init", "--timeout=300s", "--skip-wait", "--single", node, env={"PATH": os.environ["PATH"]})
     with Client(f"127.0.0.1:{port}", timeout=60) as client, client.acquire("a", wait=100), pytest.raises(Error) as raised:
         client.acquire("a")
     assert (type(raised.value), raised.value.reason, raised.value.metadata["resource"]) == (kind, "NOVA", "a")

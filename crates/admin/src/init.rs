@@ -6,6 +6,7 @@ use std::time::Duration;
 use leasehold_api::pb::admin::v1::{InitRequest, NodeInfoResponse};
 use leasehold_api::{duration_from_response, duration_from_std};
 use leasehold_client::Error::Members;
+use leasehold_client::internal::TTL_DEFAULT;
 use leasehold_clock::{clocks_differ, first_token_now, time_of_first_token};
 use leasehold_types::MembersRefusal;
 
@@ -28,8 +29,11 @@ pub struct InitOptions {
     /// If true, the first token is `above` + 1 instead of being derived from the wall clocks. Only
     /// for clusters whose tokens no store has seen before.
     pub ignores_clock: bool,
-    /// How long the new cluster waits before it grants leases.
-    pub grace_period: Duration,
+    /// How long the new cluster waits before it grants leases. `None` if the operator has not
+    /// considered an earlier cluster. No cluster is created then, if there is evidence of one.
+    pub grace_period: Option<Duration>,
+    /// Whether to create the cluster before its nodes have run for one default ttl.
+    pub skips_wait: bool,
     /// Settings that override the nodes' config files.
     pub settings: BTreeMap<String, String>,
     /// The id of the cluster that the new one replaces.
@@ -49,7 +53,7 @@ impl InitOptions {
             "which is the source of this backup".to_owned()
         } else if node.first_token <= self.above {
             format!("whose first token is {}", node.first_token)
-        } else if grace_period < self.grace_period {
+        } else if grace_period < self.grace_period.unwrap_or_default() {
             format!("which had a grace period of {}", format_duration(grace_period))
         } else if let Some((name, value)) = self.settings.iter().find(differs) {
             format!("which was not initialised with {name} = {value}")
@@ -61,6 +65,25 @@ impl InitOptions {
              that cluster, empty the data directories of all its nodes",
             node.cluster_id
         )))
+    }
+
+    /// Evidence of an earlier cluster that one of these nodes has seen, unless a grace period is
+    /// given.
+    fn earlier_cluster(&self, nodes: &[NodeInfo]) -> Option<String> {
+        let (address, node) =
+            nodes.iter().find(|(_, node)| !node.expected_cluster_id.is_empty())?;
+        let id = &node.expected_cluster_id;
+        self.grace_period
+            .is_none()
+            .then(|| format!("{address} has seen a request for cluster {id}"))
+    }
+
+    /// The time until the nodes accept the initialisation. A grace period covers the end of their
+    /// wait.
+    fn remaining_wait(&self, nodes: &[NodeInfo]) -> Option<Duration> {
+        let longest = nodes.iter().map(|(_, node)| duration_from_response(node.init_wait)).max()?;
+        let remaining = longest.saturating_sub(self.grace_period.unwrap_or_default());
+        (!self.skips_wait && !remaining.is_zero()).then_some(remaining)
     }
 
     /// The token of the first grant. It is derived from the wall clock that is furthest ahead.
@@ -103,6 +126,9 @@ impl Admin {
     /// Initialises a cluster from the nodes at these addresses, and waits until it has a leader.
     /// Does nothing if the nodes already form a cluster. The endpoints may point to an existing
     /// cluster.
+    ///
+    /// Empty nodes cannot know whether they replace a lost cluster. So this first waits until they
+    /// have run for one default ttl, by which time the usual leases of that cluster have ended.
     pub async fn init(
         &self,
         addresses: &[String],
@@ -155,6 +181,17 @@ impl Admin {
                 Some(format!("waiting for {missing}"))
             } else if let Some(sign) = &earlier_leases {
                 return Err(grace_period_required_error(sign));
+            } else if let Some(sign) = options.earlier_cluster(&nodes.answering) {
+                return Err(grace_period_required_error(&sign));
+            } else if let Some(remaining) = options.remaining_wait(&nodes.answering) {
+                let state = format!(
+                    "waiting {} s, until the leases of any earlier cluster have expired",
+                    remaining.as_millis().div_ceil(1_000)
+                );
+                // The wait begins again when a node restarts, so the limit allows for two.
+                let limit = self.timeout().saturating_add(2 * TTL_DEFAULT);
+                progress.wait_up_to(limit, state, since, "check why the nodes restart").await?;
+                None
             } else {
                 (changed, since) = (true, self.now());
                 self.start_init(nodes.answering, options)
@@ -191,7 +228,8 @@ impl Admin {
         let has_majority =
             |node: &&NodeReport| node.voters().filter(answers).count() > node.voters().count() / 2;
         let living = leader.as_ref().or(alive.iter().find(has_majority));
-        let expects_loss = !options.grace_period.is_zero() || options.lost_cluster.is_some();
+        let has_grace_period = options.grace_period.is_some_and(|it| !it.is_zero());
+        let expects_loss = has_grace_period || options.lost_cluster.is_some();
         let survivor = alive.iter().find(|node| !node.members.is_empty() && !expects_loss);
         let Some(NodeReport { cluster_id, members, .. }) = living.or(survivor) else {
             return Ok(());
@@ -224,7 +262,8 @@ impl Admin {
         let request = InitRequest {
             members: nodes.iter().filter_map(|(_, node)| node.node.clone()).collect(),
             first_token: options.first_token(&nodes)?,
-            grace_period: Some(duration_from_std(options.grace_period)),
+            grace_period: options.grace_period.map(duration_from_std),
+            skip_wait: options.skips_wait,
             settings: options.settings.clone().into_iter().collect(),
         };
         for (address, _) in &nodes {
@@ -329,7 +368,8 @@ mod tests {
             let mut options = InitOptions {
                 above: 99,
                 ignores_clock: false,
-                grace_period: Duration::from_secs(5),
+                grace_period: Some(Duration::from_secs(5)),
+                skips_wait: false,
                 settings: settings().into(),
                 lost_cluster: Some("lost".to_owned()),
                 earlier_leases: None,
@@ -339,7 +379,7 @@ mod tests {
         };
         assert!(is_done(|_| ()) && is_done(|asked| *asked = InitOptions::default()));
         assert!(!is_done(|asked| asked.above += 1));
-        assert!(!is_done(|asked| asked.grace_period += Duration::from_millis(1)));
+        assert!(!is_done(|asked| asked.grace_period = Some(Duration::from_millis(5_001))));
         assert!(!is_done(|asked| drop(asked.settings.insert("b".into(), "3".into()))));
         assert!(!is_done(|asked| asked.lost_cluster = Some("new".to_owned())));
     }

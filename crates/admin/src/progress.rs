@@ -77,7 +77,8 @@ impl Progress {
         self.wait_up_to(limit, state, self.runtime.now(), advice).await
     }
 
-    async fn wait_up_to(
+    /// Like [`Self::wait`], with another limit.
+    pub(crate) async fn wait_up_to(
         &mut self,
         limit: Duration,
         state: String,

@@ -108,15 +108,22 @@ impl Admin {
     ) -> Result<bool, Error> {
         let admin = self.with_endpoints(addresses, &cluster.cluster_id);
         let NodeInfoResponse { first_token, grace_period, .. } = admin.any_node_info().await?;
+        if cluster.changed {
+            return send_adopt(store, before, &cluster.cluster_id, first_token)
+                .await
+                .map(|()| true);
+        }
         // A grace period implies that an earlier cluster was lost. Its store may have to be
         // restored from a backup.
-        if !cluster.changed
-            && (!duration_from_response(grace_period).is_zero()
-                || admin.backup().await?.next_token > first_token)
-        {
+        if !duration_from_response(grace_period).is_zero() {
             return Ok(false);
         }
-        send_adopt(store, before, &cluster.cluster_id, first_token).await.map(|()| true)
+        let backup = admin.backup().await?;
+        if backup.next_token.saturating_sub(backup.skipped_tokens) > first_token {
+            return Ok(false);
+        }
+        // A cluster that went back has forgotten its grants, but has skipped their tokens.
+        send_adopt(store, before, &cluster.cluster_id, backup.next_token).await.map(|()| true)
     }
 
     async fn any_node_info(&self) -> Result<NodeInfoResponse, Error> {

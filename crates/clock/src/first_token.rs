@@ -6,7 +6,8 @@
 //! tokens of every cluster that was initialised earlier are smaller. The result fits in 53 bits
 //! until the year 2242, so JSON parsers that use 64-bit floats do not round it.
 //!
-//! No decision depends on the wall-clock time after the initialisation.
+//! Each new leader skips to the token of the current time too, because its cluster may have gone
+//! back. No lease ends by the wall clock.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -33,8 +34,11 @@ pub fn first_token_now() -> Option<u64> {
 }
 
 fn first_token(now: Duration, built: u64) -> Option<u64> {
-    let seconds = now.as_secs();
-    (seconds + TOLERANCE >= built).then(|| (seconds << SHIFT) + u64::from(now.subsec_micros()))
+    (now.as_secs() + TOLERANCE >= built).then(|| token_of(now))
+}
+
+pub(crate) fn token_of(time: Duration) -> u64 {
+    (time.as_secs() << SHIFT) + u64::from(time.subsec_micros())
 }
 
 /// The wall-clock time encoded in a first token, truncated to seconds.

@@ -23,7 +23,7 @@
 //! | macOS | `UPTIME_RAW` | `UPTIME_RAW` | `MONOTONIC_RAW` |
 //! | Windows | the performance counter | the same | the same |
 //!
-//! The wall-clock time is read only for the initialisation of clusters ([`first_token_now`]), for
+//! The wall-clock time is read only for tokens ([`first_token_now`], [`Clock::time_token`]), for
 //! the dates in certificates, and for display. Only this crate and the benchmark read clocks.
 
 mod first_token;
@@ -72,10 +72,15 @@ pub trait Clock: Send + Sync + fmt::Debug + 'static {
     /// Reads all clocks now.
     fn read(&self) -> Reading;
 
-    /// Unix time in milliseconds, for display only. The default implementation starts at the epoch,
-    /// so that simulations are deterministic.
+    /// Unix time in milliseconds, for display and for [`Self::time_token`]. The default
+    /// implementation starts at the epoch, so that simulations are deterministic.
     fn wall_clock_ms(&self) -> u64 {
         self.read().boot.as_millis() as u64
+    }
+
+    /// The token of the current time, to which a new leader raises its cluster's next token.
+    fn time_token(&self) -> u64 {
+        first_token::token_of(Duration::from_millis(self.wall_clock_ms()))
     }
 }
 

@@ -1,5 +1,5 @@
 //! Checks that only this crate reads the machine's clocks. The wall-clock time has two uses: the
-//! first token of a cluster, and display.
+//! token of the current time, and display.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -35,7 +35,7 @@ fn mentions(word: &str) -> Vec<PathBuf> {
 }
 
 #[test]
-fn the_wall_clock_is_used_only_for_initialisation_and_display() {
+fn the_wall_clock_is_used_only_for_tokens_and_display() {
     assert!(all_sources().len() > 100, "this test sees the sources");
     let mut readers = mentions("SystemTime");
     // A watch hands a node's time to the application, but reads no clock.

@@ -3,6 +3,7 @@
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::ops::Range;
 
 pub use leasehold_types::{
     Acquire, Caller, ClaimAnswer, ClaimState, Event, EventDetails, EventKind, Renew,
@@ -271,6 +272,9 @@ pub struct ApplyResult {
     pub events: Vec<Event>,
     /// Statistics on the renewed leases.
     pub renewals: Renewals,
+    /// The revisions that the batch has skipped. A client knows one of them only if the cluster
+    /// went back.
+    pub skipped_revisions: Option<Range<Revision>>,
 }
 
 /// The leases that a batch has renewed, for metrics and the history.

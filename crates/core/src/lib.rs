@@ -14,9 +14,9 @@
 //! Reading order: `command` (all commands, outcomes and events), `state` (how an entry is applied,
 //! and in which order), `commands` (what each command does), `claims` (the live claims), `resource`
 //! (who holds a resource and who waits for it), `ended_ids` (request ids that must not be granted
-//! again), `stores` (what the cluster remembers for its stores), `invariants` (what must hold, by
-//! name). `index` has the data structures that find claims, `bytes` the encoding of log entries and
-//! snapshots.
+//! again), `skip` (tokens after a rollback), `stores` (what the cluster remembers for its stores),
+//! `invariants` (what must hold, by name). `index` has the data structures that find claims, `bytes`
+//! the encoding of log entries and snapshots.
 //!
 //! Cost: each claim is stored once, in a slab, and found through indexes of small integers. Acquire
 //! and release together take about a microsecond among a thousand claims and several among a
@@ -39,6 +39,7 @@ mod index;
 mod invariants;
 mod resource;
 mod settings;
+mod skip;
 mod state;
 mod stores;
 mod summary;
@@ -51,6 +52,7 @@ pub use bytes::{
 };
 pub use command::*;
 pub use settings::{Settings, SettingsChange};
+pub use skip::is_skip_effective;
 pub use state::LeaseState;
 pub use stores::StoreCounter;
 pub use summary::{LongLease, Summary};

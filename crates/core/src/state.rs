@@ -1,7 +1,6 @@
 //! The replicated state, and how a log entry changes it.
 
 use alloc::vec::Vec;
-use core::ops::RangeInclusive;
 
 use leasehold_types::{
     Caller, ConnectionTag, EndReason, Event, EventDetails, EventKind, FencingToken, LeaseKind,
@@ -20,10 +19,6 @@ use crate::version::DataVersion;
 /// The largest lease time at which a batch is applied. Any ttl, wait or retention time can be added
 /// to it without overflow.
 pub(crate) const NOW_MAX: LeaseTime = LeaseTime(u64::MAX - 2 * LeaseTtl::MAX.as_ms());
-
-/// The tokens that a wall clock can show: from the year 2004 until 2242. A cluster with smaller
-/// tokens was started without the clock. JSON parsers that use 64-bit floats round larger ones.
-const CLOCK_TOKENS: RangeInclusive<u64> = 1 << 50..=1 << 53;
 
 /// The replicated state of a cluster: every live claim, the ids of ended claims, and the counters.
 ///
@@ -163,16 +158,7 @@ impl LeaseState {
             other => self.execute(other, &mut events),
         };
         let outcomes = batch.iter().map(others).collect();
-        ApplyResult { outcomes, events, renewals: counted }
-    }
-
-    /// Raises the next token to the token of the current time. If all disks of the cluster went
-    /// back, it has forgotten some of the tokens that it issued, but they are all smaller.
-    pub(crate) fn skip_tokens(&mut self, to: FencingToken) {
-        let from = self.counters.next_token;
-        if from < to && [from, to].iter().all(|token| CLOCK_TOKENS.contains(&token.get())) {
-            self.counters.next_token = to;
-        }
+        ApplyResult { outcomes, events, renewals: counted, skipped_revisions: None }
     }
 
     /// Whether a counter could overflow if this many commands are applied at `at`. Every command

@@ -17,6 +17,8 @@ pub struct Summary {
     pub settings: Settings,
     /// The token of the next grant. Every token issued so far is smaller.
     pub next_token: FencingToken,
+    /// How many tokens were skipped since the last grant.
+    pub skipped_tokens: u64,
     /// The remaining grace period in ms, if this cluster itself replaced a lost one.
     pub grace_period_ms: u64,
     /// Number of claims that count against `claims_max`: waiting, held or in lock-delay.
@@ -57,6 +59,7 @@ impl FrozenState {
         Summary {
             settings: self.settings.clone(),
             next_token: self.counters.next_token,
+            skipped_tokens: self.counters.next_token.get() - 1 - self.counters.last_token,
             grace_period_ms: self.counters.grace_period_end.since_ms(self.counters.now),
             claims: self.claims.len() as u64,
             longest: longest.collect(),

@@ -88,12 +88,6 @@ impl LeaseState {
         self.counters.next_token
     }
 
-    /// The newest token that was issued. Before the first grant, it is one less than the cluster's
-    /// first token.
-    pub fn last_token(&self) -> Option<FencingToken> {
-        FencingToken::new(self.counters.last_token)
-    }
-
     /// The counters of the stores' databases, by id.
     pub fn store_counters(&self) -> &BTreeMap<u64, StoreCounter> {
         &self.stores.counters

@@ -3,6 +3,8 @@
 pub(crate) mod execution;
 pub(crate) mod timing;
 
+use std::time::Duration;
+
 use leasehold_core::{LeaseState, Settings};
 use leasehold_disk::{DiskId, StreamOptions};
 use leasehold_limits::NodeLimits;
@@ -54,11 +56,13 @@ pub struct ClusterInit {
     pub members: Vec<Member>,
     /// The initial state. `None` means an empty state with this node's settings and first token 1.
     pub state: Option<LeaseState>,
+    /// The initialisation fails unless every member has run for this long.
+    pub uptime_min: Duration,
 }
 
 impl From<Vec<Member>> for ClusterInit {
     fn from(members: Vec<Member>) -> Self {
-        Self { members, state: None }
+        Self { members, state: None, uptime_min: Duration::ZERO }
     }
 }
 

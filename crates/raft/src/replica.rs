@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_api::pb::peer::v1 as pb;
+use leasehold_clock::Reading;
 use leasehold_types::{Fault, NodeId};
 use openraft::async_runtime::WatchReceiver;
 use openraft_rt::{AsyncRuntime, Instant};
@@ -37,6 +38,8 @@ pub(crate) struct Replica<RT: AsyncRuntime> {
     pub(crate) quorum: Arc<QuorumGate<RT>>,
     pub(crate) latencies: Arc<Latencies<RT>>,
     pub(crate) timing: Timing,
+    /// The clock reading at this node's start.
+    pub(crate) started: Reading,
     pub(crate) failure: Failure,
     pub(crate) stop: Subscriber<bool>,
 }
@@ -44,6 +47,11 @@ pub(crate) struct Replica<RT: AsyncRuntime> {
 impl<RT: AsyncRuntime> Replica<RT> {
     pub(crate) fn own(&self) -> &Member {
         &self.peers.auth.own
+    }
+
+    /// How long this node has run, by the slower of its clocks.
+    pub(crate) fn uptime(&self) -> Duration {
+        self.peers.auth.clock.read().leader_elapsed_since(&self.started)
     }
 
     /// A copy of openraft's newest metrics.

@@ -164,6 +164,7 @@ impl StateMachine {
             at: state.now(),
             events: applied.events,
             renewals: applied.renewals,
+            skipped_revisions: applied.skipped_revisions,
             is_proposed_here: false,
         };
         Ok((EntryOutcomes(applied.outcomes), change))

@@ -34,7 +34,7 @@ pub struct NodeStatus {
     pub grace_period_end: Option<LeaseTime>,
     /// The number of claims: waiting, held or in lock-delay.
     pub claims: u64,
-    /// The last fencing token issued, according to the applied state.
+    /// The last fencing token issued or skipped, according to the applied state.
     pub last_token: Option<FencingToken>,
     /// On the leader: whether a majority responded recently. On a follower: whether it knows a
     /// leader.

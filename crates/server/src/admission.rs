@@ -11,6 +11,8 @@
 //! proposer, or while waiting for a turn. Connections, memory and message size are limited earlier,
 //! at the client port.
 
+use std::sync::OnceLock;
+
 use leasehold_access::rpcs::Rpc;
 use leasehold_api::Problem;
 use leasehold_core::Answer;
@@ -20,7 +22,7 @@ use leasehold_limits::{
     FairSemaphore, Limit, NodeLimits, Pool, PoolPermit, Quota, QuotaPermit, Rate,
 };
 use leasehold_raft::{Node, NodeStatus};
-use leasehold_types::{CLUSTER_ID_BYTES_MAX, Fault};
+use leasehold_types::{CLUSTER_ID_BYTES_MAX, ClusterId, Fault};
 use tokio_util::sync::CancellationToken;
 
 /// The maximum number of concurrent reads. More would only increase their latency.
@@ -58,6 +60,8 @@ pub(crate) struct Admission {
     pub(crate) read_turns: FairSemaphore,
     pub(crate) large_answer_turns: FairSemaphore,
     pub(crate) watch_turns: FairSemaphore,
+    /// The first cluster that a request has named while this node belonged to none.
+    pub(crate) expected_cluster: OnceLock<ClusterId>,
 }
 
 impl Admission {
@@ -76,6 +80,7 @@ impl Admission {
             large_answer_turns: FairSemaphore::new(CONCURRENT_LARGE_RESPONSES, READS_WAITING),
             // The watch quota already bounds the length of this queue.
             watch_turns: FairSemaphore::new(1, READS_WAITING.with(usize::MAX)),
+            expected_cluster: OnceLock::new(),
         }
     }
 
@@ -118,7 +123,12 @@ impl Admission {
     /// Fails if a client expects a cluster other than this node's.
     fn refuse_other_cluster(&self, expected: &str) -> Result<(), Fault> {
         // An uninitialised node could join a different cluster while the call waits for a leader.
-        let own = self.node.cluster_id().ok_or(Fault::NoLeader { leader_address: None })?;
+        let Some(own) = self.node.cluster_id() else {
+            if let Ok(expected) = ClusterId::new(expected) {
+                self.expected_cluster.get_or_init(|| expected);
+            }
+            return Err(Fault::NoLeader { leader_address: None });
+        };
         if own.as_str() == expected {
             return Ok(());
         }

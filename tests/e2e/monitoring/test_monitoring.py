@@ -44,7 +44,7 @@ class MonitoredCluster(Cluster):
         self.nodes = [self.start_node(f"node-{number}") for number in (1, 2, 3)]
         self.stores = [self.start_daemon("store", "store", PREFIXES, "http")]
         self.endpoints, self.store = [node.address for node in self.nodes], self.stores[0].address
-        self.run("cluster", "--timeout", "5m", "init", *self.endpoints)
+        self.run("cluster", "--timeout", "5m", "init", "--skip-wait", *self.endpoints)
         wait_for(lambda: self.attempt("status").returncode == 0, "a cluster that serves", *self.processes)
 
     def environment(self):

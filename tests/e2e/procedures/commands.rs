@@ -110,7 +110,8 @@ async fn ensure_cluster(
 
 async fn init(system: &mut System<'_>, grace_period_ms: Option<u64>, meanwhile: &[Event]) {
     let (states, store) = (system.states, system.model.store.clone());
-    let mut line = format!("cluster init --single {}", system.processes.nodes[0].address);
+    let mut line =
+        format!("cluster init --skip-wait --single {}", system.processes.nodes[0].address);
     // A small `--above` must not lower the first token.
     line.extend(grace_period_ms.map(|it| format!(" --grace-period {it}ms --above 1")));
     let requested = grace_period_ms.unwrap_or(0);

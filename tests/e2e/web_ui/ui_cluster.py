@@ -54,7 +54,7 @@ class SecureCluster(Cluster):
         self.stores = [Daemon(directory, "store", "store", guarded).start(LEASEHOLD)]
         Client.__init__(self, [node.address for node in self.nodes], self.stores[0].address)
         above = ["--above", token_floor] if token_floor else []
-        self.run("cluster", "--timeout", f"{TIMEOUT}s", "init", *above, *self.endpoints)
+        self.run("cluster", "--timeout", f"{TIMEOUT}s", "init", "--skip-wait", *above, *self.endpoints)
         wait_for(lambda: self.attempt("status").returncode == 0, "a cluster that serves", *self.processes)
 
     def environment(self):

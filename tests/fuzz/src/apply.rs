@@ -3,7 +3,9 @@
 //! after every batch must behave in the same way.
 
 use arbitrary::{Arbitrary, Unstructured};
-use leasehold_core::{Acquire, Batch, Command, DataVersion, LeaseState, Renew, Settings};
+use leasehold_core::{
+    Acquire, Batch, Command, DataVersion, LeaseState, Renew, Settings, StoreCounter,
+};
 use leasehold_types::{
     Caller, ClaimOptions, FencingToken, HoldTime, Holder, LeaseKind, LeaseTime, LeaseTtl,
     LockDelay, RequestId, ResourceName, SlotCount, WaitLimit,
@@ -118,6 +120,8 @@ enum Op {
     Release { token: u8, resource: u8 },
     Cancel { client: u8, caller: u8 },
     Pulse,
+    SwapStoreCounter { id: u8, from: Option<u8>, to: u8 },
+    RotateProofKey,
 }
 
 fn run_steps(steps: Vec<Step>) {
@@ -172,7 +176,17 @@ fn command(op: &Op) -> Command {
             is_abandoned: false,
         },
         Op::Pulse => Command::Pulse,
+        Op::SwapStoreCounter { id, from, to } => Command::SwapStoreCounter {
+            id: (id % 3).into(),
+            from: from.map(counter),
+            to: counter(*to),
+        },
+        Op::RotateProofKey => Command::RotateProofKey,
     }
+}
+
+fn counter(number: u8) -> StoreCounter {
+    StoreCounter { count: (number % 3).into(), value: 7, floor: 9, is_retired: number >= 224 }
 }
 
 fn terms(number: u8) -> ClaimOptions {

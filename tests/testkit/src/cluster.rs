@@ -257,7 +257,9 @@ impl Cluster {
     /// Runs `leasehold cluster init`. All nodes must be up.
     pub async fn init(&self) -> Outcome<()> {
         let mut command = tokio::process::Command::new(&self.setup.binary);
-        command.args(["cluster", "init", "--timeout", "60s"]).args(self.endpoints());
+        command
+            .args(["cluster", "init", "--skip-wait", "--grace-period=0s", "--timeout=60s"])
+            .args(self.endpoints());
         let output = command.args((self.nodes.len() == 1).then_some("--single")).output().await?;
         match output.status.success() {
             true => Ok(()),

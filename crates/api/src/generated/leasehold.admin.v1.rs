@@ -95,6 +95,14 @@ pub struct NodeInfoResponse {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
+    /// The time until this node has run for one default ttl (30 s). Until then, a client may still hold a lease of a cluster that
+    /// ran here before. So Init fails while this is longer than its `grace_period`.
+    #[prost(message, optional, tag = "9")]
+    pub init_wait: ::core::option::Option<::prost_types::Duration>,
+    /// The cluster that a request has named while this node belonged to none. It shows that an earlier cluster still has
+    /// clients. Empty if there was no such request since the node's start.
+    #[prost(string, tag = "10")]
+    pub expected_cluster_id: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct InitRequest {
@@ -115,6 +123,9 @@ pub struct InitRequest {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
+    /// Ignores the members' `init_wait`. Only for a cluster that replaces no other, or whose `grace_period` covers all old leases.
+    #[prost(bool, tag = "5")]
+    pub skip_wait: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct InitResponse {
@@ -268,6 +279,10 @@ pub struct BackupResponse {
     /// The claims with the longest ttls, the longest first.
     #[prost(message, repeated, tag = "5")]
     pub longest: ::prost::alloc::vec::Vec<LongLease>,
+    /// How many tokens were skipped since the last grant. A new leader skips to the token of the current time. So the cluster has
+    /// granted nothing if `next_token` minus this number is its first token.
+    #[prost(uint64, tag = "6")]
+    pub skipped_tokens: u64,
 }
 /// One of the claims with the longest ttls.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -410,6 +425,8 @@ pub mod admin_service_client {
             self.inner.unary(req, path, codec).await
         }
         /// Initialises a cluster. This node must be one of the members, and all of them must be up and belong to no cluster.
+        ///
+        /// Errors: CANNOT_JOIN while a member has not run long enough (see `NodeInfoResponse.init_wait`).
         pub async fn init(
             &mut self,
             request: impl tonic::IntoRequest<super::InitRequest>,
@@ -698,6 +715,8 @@ pub mod admin_service_server {
             tonic::Status,
         >;
         /// Initialises a cluster. This node must be one of the members, and all of them must be up and belong to no cluster.
+        ///
+        /// Errors: CANNOT_JOIN while a member has not run long enough (see `NodeInfoResponse.init_wait`).
         async fn init(
             &self,
             request: tonic::Request<super::InitRequest>,

@@ -43,6 +43,9 @@ pub struct PeerInfo {
     /// The newest data version that the node can read. A leader writes a new version only when every member can read it.
     #[prost(uint32, tag = "11")]
     pub data_version: u32,
+    /// The token of the time on the node's wall clock. A new leader skips to a token that a majority has reported.
+    #[prost(uint64, tag = "12")]
+    pub time_token: u64,
 }
 /// How far the log of another node is synced, as far as the leader knows.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -123,6 +126,9 @@ pub struct IntroduceReply {
     /// The receiver's leadership priority. A leader hands over to a voter with a higher priority.
     #[prost(uint32, tag = "7")]
     pub priority: u32,
+    /// How long the receiver has run, in milliseconds.
+    #[prost(uint64, tag = "8")]
+    pub uptime_ms: u64,
 }
 /// A position in the log.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

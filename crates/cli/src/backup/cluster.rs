@@ -43,7 +43,7 @@ pub(crate) struct LongLease {
 
 impl From<BackupResponse> for ClusterBackup {
     fn from(response: BackupResponse) -> Self {
-        let BackupResponse { cluster_id, next_token, settings, claims, longest } = response;
+        let BackupResponse { cluster_id, next_token, settings, claims, longest, .. } = response;
         let longest = longest.into_iter().map(|lease| LongLease {
             resource: lease.resource,
             holder: lease.holder,

@@ -59,12 +59,21 @@ enum ClusterCommand {
     /// Also binds the empty stores in --store to the new cluster, and waits up to --timeout for
     /// them. If the cluster already exists, binds them only if it has never issued a token and
     /// never had a grace period. If a store has seen a token, an earlier cluster has granted
-    /// leases. A new cluster then needs --grace-period.
+    /// leases. A new cluster then needs --grace-period. The same holds if a node has seen a request
+    /// for another cluster.
+    ///
+    /// Empty nodes may replace a lost cluster whose leases are still held. So the cluster is created
+    /// only when all nodes have run for 30 s, the default ttl. A --grace-period shortens this wait
+    /// by its length. --timeout does not limit it.
     Init {
         #[command(flatten)]
         nodes: InitialNodes,
         #[command(flatten)]
         after: RecoveryArgs,
+        /// Do not wait until the nodes have run for 30 s. Use this only if no client can hold a
+        /// lease of an earlier cluster, as in a test
+        #[arg(long)]
+        skip_wait: bool,
     },
     /// Save the state that is needed to restore the cluster if all its disks are lost
     ///
@@ -253,9 +262,10 @@ pub(crate) async fn run(common: &Common, args: &ClusterArgs) -> Result<Exit, Fai
         output.show(&members)
     };
     match &args.verb {
-        ClusterCommand::Init { nodes, after } => {
-            let (above, grace_period) = (after.above, after.grace_period.unwrap_or_default());
-            let mut options = InitOptions { above, grace_period, ..InitOptions::default() };
+        ClusterCommand::Init { nodes, after, skip_wait } => {
+            let (above, grace_period, skips_wait) = (after.above, after.grace_period, *skip_wait);
+            let mut options =
+                InitOptions { above, grace_period, skips_wait, ..InitOptions::default() };
             let stores =
                 try_join_all(common.store.iter().map(|it| NewStore::fetch_status(common, it)))
                     .await?;
@@ -279,7 +289,7 @@ pub(crate) async fn run(common: &Common, args: &ClusterArgs) -> Result<Exit, Fai
             let grace_period = match members.changed {
                 true => format!(
                     "the cluster does not grant leases for the first {}",
-                    format_duration(options.grace_period)
+                    format_duration(options.grace_period.unwrap_or_default())
                 ),
                 // An operator may have shortened it.
                 false => "`leasehold status` shows any remaining grace period".to_owned(),
@@ -525,8 +535,13 @@ fn restore_options(
             format_duration(backup.longest_ttl())
         )));
     }
-    let above = after.above.max(backup.next_token.saturating_sub(1));
-    let settings = backup.settings.clone();
-    let lost_cluster = Some(backup.cluster_id.clone());
-    Ok(InitOptions { above, grace_period, settings, lost_cluster, ..InitOptions::default() })
+    Ok(InitOptions {
+        above: after.above.max(backup.next_token.saturating_sub(1)),
+        grace_period: Some(grace_period),
+        // The operator has chosen the grace period for the leases of this lost cluster.
+        skips_wait: true,
+        settings: backup.settings.clone(),
+        lost_cluster: Some(backup.cluster_id.clone()),
+        ..InitOptions::default()
+    })
 }

@@ -199,7 +199,10 @@ impl Cluster {
         let admin = Admin::new(config);
         let ready = async {
             let status = store.status().await?;
-            let cluster = admin.init(&endpoints, init).await?;
+            // Clients of an earlier run must neither delay nor prevent the start.
+            let grace_period = Some(Duration::ZERO);
+            let init = InitOptions { grace_period, skips_wait: true, ..init.clone() };
+            let cluster = admin.init(&endpoints, &init).await?;
             if status.cluster_id.is_empty()
                 && !admin.bind_new_store(&store, &status, (&endpoints, &cluster)).await?
             {

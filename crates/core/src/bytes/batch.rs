@@ -66,10 +66,8 @@ impl LeaseState {
     /// Applies one log entry by the rules of its version.
     pub fn apply_batch(&mut self, batch: &Batch) -> ApplyResult {
         self.version = self.version.max(batch.version);
-        if let Some(token) = batch.skip_to {
-            self.skip_tokens(token);
-        }
-        self.apply(batch.at, &batch.commands)
+        let skipped_revisions = batch.skip_to.and_then(|token| self.skip_to(token));
+        ApplyResult { skipped_revisions, ..self.apply(batch.at, &batch.commands) }
     }
 }
 

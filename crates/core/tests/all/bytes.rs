@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use crate::support::script::*;
 use leasehold_core::{
     Acquire, Answer, Author, Batch, ClaimAnswer, ClaimState, Command, DataVersion, DecodeError,
-    Document, LeaseState, Outcome, Settings, SettingsChange, decode_commands, decode_outcomes,
-    encode_commands, encode_outcomes,
+    Document, LeaseState, Outcome, Settings, SettingsChange, StoreCounter, decode_commands,
+    decode_outcomes, encode_commands, encode_outcomes,
 };
 use leasehold_types::{
     ClaimOptions, EndReason, HeldBy, HoldTime, Holder, LeaseKind, LeaseTime, LimitReached,
@@ -74,7 +74,7 @@ fn extended_batch() -> Batch {
         Command::ShortenGracePeriod { remaining_ms: 300 },
         with_hold_at_least(300_000, acquire("ann")),
     ];
-    Batch { version: DataVersion::OLDEST, at: LeaseTime(300), commands }
+    Batch { version: DataVersion::OLDEST, at: LeaseTime(300), skip_to: None, commands }
 }
 
 fn basic_batch() -> Batch {
@@ -89,7 +89,7 @@ fn basic_batch() -> Batch {
             to: Settings { claims_max: 7, ..Settings::default() },
         })),
     ];
-    Batch { version: DataVersion::OLDEST, at: LeaseTime(300), commands }
+    Batch { version: DataVersion::OLDEST, at: LeaseTime(300), skip_to: None, commands }
 }
 
 fn hex(text: &str) -> Vec<u8> {
@@ -126,18 +126,63 @@ fn the_snapshot_format_of_version_1_is_stable() {
     assert_eq!(LeaseState::restore(&hex(golden)).expect("it reads").snapshot(), hex(golden));
 }
 
+fn batch_of_version_2() -> Batch {
+    let first = StoreCounter { count: 1, value: 300, floor: 9, is_retired: false };
+    let retired = StoreCounter { count: 2, is_retired: true, ..first };
+    let commands = vec![
+        Command::SwapStoreCounter { id: 5, from: None, to: first },
+        Command::SwapStoreCounter { id: 5, from: Some(first), to: retired },
+        Command::RotateProofKey,
+    ];
+    Batch { version: DataVersion::V2, at: LeaseTime(300), skip_to: Some(token(1 << 51)), commands }
+}
+
+/// The state after [`batch_of_version_2`], and the outcomes of that batch.
+fn state_of_version_2() -> (LeaseState, Vec<Outcome>) {
+    let mut state = LeaseState::after_lost_cluster(settings(), token((1 << 50) + 1), 0);
+    let outcomes = state.apply_batch(&batch_of_version_2()).outcomes;
+    (state, outcomes)
+}
+
+#[test]
+fn the_formats_of_version_2_are_stable() {
+    let batch = "0102 ac02 01 8080808080808004 03 \
+        0d 05 00 01ac020900 \
+        0d 05 01 01ac020900 02ac020901 \
+        0e";
+    assert_eq!(batch_of_version_2().encode(), hex(batch));
+    assert_eq!(Batch::decode(&hex(batch)), Ok(batch_of_version_2()));
+    let (state, outcomes) = state_of_version_2();
+    let snapshot = "0402 \
+        80897a a08d06 00 00 e807 e0d403 e0d403 c0843d fa01 8002 80dddb01 80808040 \
+        ac02 00 8280808080808004 8080808080808004 00 8080808080808002 \
+        00 00 00 \
+        01 01 05 02ac020901";
+    assert_eq!(state.snapshot(), hex(snapshot));
+    assert_eq!(LeaseState::restore(&hex(snapshot)).expect("it reads").snapshot(), hex(snapshot));
+    let answers = "0302 02 \
+        8180808080808004 8180808080808004 ac02 0c 01 \
+        8280808080808004 8280808080808004 ac02 0d 01";
+    assert_eq!(encode_outcomes(DataVersion::V2, &outcomes[1..]), hex(answers));
+    assert_eq!(decode_outcomes(&hex(answers)).as_deref(), Ok(&outcomes[1..]));
+}
+
 #[test]
 fn unknown_command_tags_are_refused() {
-    let known: BTreeSet<u8> = [basic_batch(), extended_batch()]
-        .iter()
-        .flat_map(|batch| &batch.commands)
-        .map(|command| encode_commands(DataVersion::NEWEST, std::slice::from_ref(command))[3])
-        .collect();
-    assert!(known.iter().copied().eq(1..=12));
-    let unknown = (0..=u8::MAX).filter(|byte| !known.contains(byte));
-    for byte in unknown {
-        let refused = decode_commands(&[2, 1, 1, byte]).expect_err("no such kind");
-        assert_eq!(refused, DecodeError::BadValue { what: "command", got: byte.to_string() });
+    for (version, last) in [(DataVersion::OLDEST, 12), (DataVersion::V2, 14)] {
+        let known: BTreeSet<u8> = [basic_batch(), extended_batch(), batch_of_version_2()]
+            .iter()
+            .flat_map(|batch| &batch.commands)
+            .filter(|command| command.since_version() <= version)
+            .map(|command| encode_commands(version, std::slice::from_ref(command))[3])
+            .collect();
+        assert!(known.iter().copied().eq(1..=last));
+        let unknown = (0..=u8::MAX).filter(|byte| !known.contains(byte));
+        for byte in unknown {
+            let refused =
+                decode_commands(&[2, version.number(), 1, byte]).expect_err("no such kind");
+            assert_eq!(refused, DecodeError::BadValue { what: "command", got: byte.to_string() });
+        }
     }
 }
 
@@ -148,9 +193,9 @@ fn a_wrong_document_kind_or_version_is_reported() {
     assert_eq!(decode_commands(&batch), Err(other(Document::Commands, 1, 1)));
     assert_eq!(decode_outcomes(&batch), Err(other(Document::Outcomes, 1, 1)));
     assert_eq!(LeaseState::restore(&batch).err(), Some(other(Document::Snapshot, 1, 1)));
-    for (version, hint) in [(0, ""), (2, ", which only a newer version of leasehold reads")] {
+    for (version, hint) in [(0, ""), (3, ", which only a newer version of leasehold reads")] {
         let refused = Batch::decode(&[1, version, 0, 0]).expect_err("another version");
-        let expected = "expected a batch (document 1 in version 1), found document 1 in version";
+        let expected = "expected a batch (document 1 in version 2), found document 1 in version";
         assert_eq!(refused.to_string(), format!("{expected} {version}{hint}"));
     }
 }
@@ -295,7 +340,12 @@ fn busy_state() -> LeaseState {
     let mut commands: Vec<_> = [slot; 4].map(|kind| of_kind("pool", kind)).into();
     commands.extend([shared, shared, exclusive, shared].map(|kind| of_kind("file", kind)));
     commands.extend([cancel("k1"), cancel("k5")]);
-    state.apply_batch(&Batch { version: DataVersion::NEWEST, at: LeaseTime(10_900), commands });
+    state.apply_batch(&Batch {
+        version: DataVersion::OLDEST,
+        at: LeaseTime(10_900),
+        skip_to: None,
+        commands,
+    });
     state
 }
 
@@ -385,13 +435,16 @@ proptest! {
     ) {
         decode_as_every_document(&rest)?;
         decode_as_every_document(&[&[kind, 1], &rest[..]].concat())?;
+        decode_as_every_document(&[&[kind, 2], &rest[..]].concat())?;
     }
 
     #[test]
     fn damaged_documents_are_refused_or_round_trip(damage in damage()) {
         let outcomes = encode_outcomes(DataVersion::NEWEST, &every_outcome());
         let batches = [basic_batch().encode(), extended_batch().encode()];
-        for document in batches.into_iter().chain([busy_state().snapshot(), outcomes]) {
+        let of_version_2 = [batch_of_version_2().encode(), state_of_version_2().0.snapshot()];
+        let others = [busy_state().snapshot(), outcomes];
+        for document in batches.into_iter().chain(of_version_2).chain(others) {
             decode_as_every_document(&damaged(document, &damage))?;
         }
     }

@@ -6,8 +6,8 @@ use crate::support::history::History;
 use crate::support::model::{Model, token_of};
 use leasehold_core::{
     Acquire, Answer, ApplyResult, Batch, ClaimState, Command, DataVersion, EventKind, LeaseState,
-    Renew, Settings, SettingsChange, decode_commands, decode_outcomes, encode_commands,
-    encode_outcomes,
+    Renew, Settings, SettingsChange, StoreCounter, decode_commands, decode_outcomes,
+    encode_commands, encode_outcomes,
 };
 use leasehold_types::{
     Caller, ClaimOptions, FencingToken, HoldTime, Holder, LeaseKind, LeaseTime, LeaseTtl,
@@ -34,6 +34,8 @@ enum Action {
     Reconnect { which: Index, caller: u64 },
     Configure { which: u8, value: u64, is_old: bool },
     ShortenGracePeriod { remaining_ms: u64 },
+    SwapStoreCounter { id: u64, from: Option<u64>, to: u64 },
+    RotateProofKey,
     Pulse,
 }
 
@@ -138,7 +140,12 @@ fn action() -> impl Strategy<Value = Action> {
             .prop_map(|(which, revisions_ago)| Action::Disconnect { which, revisions_ago }),
         1 => prop_oneof![Just(0), 0..60_000_u64, Just(u64::MAX)]
             .prop_map(|remaining_ms| Action::ShortenGracePeriod { remaining_ms }),
-        1 => Just(Action::Pulse),
+        1 => prop_oneof![
+            2 => (0..4_u64, prop::option::of(0..3_u64), 0..3_u64)
+                .prop_map(|(id, from, to)| Action::SwapStoreCounter { id, from, to }),
+            1 => Just(Action::RotateProofKey),
+            3 => Just(Action::Pulse),
+        ],
     ]
 }
 
@@ -272,7 +279,11 @@ impl Scenario {
         for (stamp, actions) in scenario {
             let at = self.resolve_timestamp(stamp);
             let commands = actions.iter().map(|action| self.resolve(action)).collect();
-            self.apply(Batch { version: DataVersion::NEWEST, at, commands })?;
+            // Some entries skip forwards or backwards.
+            let skip_to =
+                FencingToken::new(self.model.next_token.wrapping_add(at.0 % 70).wrapping_sub(9));
+            let skip_to = skip_to.filter(|_| at.0.is_multiple_of(7));
+            self.apply(Batch { version: DataVersion::NEWEST, at, skip_to, commands })?;
         }
         self.replay()
     }
@@ -295,7 +306,7 @@ impl Scenario {
         self.log.push(batch.encode());
 
         let applied = self.original.apply_batch(&batch);
-        prop_assert_eq!(&applied, &self.model.apply(batch.at, &batch.commands));
+        prop_assert_eq!(&applied, &self.model.apply_batch(&batch));
         prop_assert_eq!(&applied, &self.restored.apply_batch(&batch));
 
         prop_assert_eq!(self.original.broken_invariants(), Vec::<&str>::new());
@@ -304,6 +315,9 @@ impl Scenario {
         prop_assert_eq!(self.original.revision().0, self.model.revision);
         prop_assert_eq!(self.original.claims_len(), self.model.claims.len());
         prop_assert_eq!(self.original.ended_len(), self.model.ended.len());
+        prop_assert_eq!(self.original.proof_epoch(), self.model.proof_epoch);
+        let counters = self.model.store_counters.iter().copied().collect();
+        prop_assert_eq!(self.original.store_counters(), &counters);
         self.history.watch(&applied, &self.original);
         self.check_reads()?;
 
@@ -490,6 +504,12 @@ impl Scenario {
             &Action::ShortenGracePeriod { remaining_ms } => {
                 Command::ShortenGracePeriod { remaining_ms }
             }
+            &Action::SwapStoreCounter { id, from, to } => {
+                let counter =
+                    |count| StoreCounter { count, value: 7, floor: 9, is_retired: count == 2 };
+                Command::SwapStoreCounter { id, from: from.map(counter), to: counter(to) }
+            }
+            Action::RotateProofKey => Command::RotateProofKey,
             Action::Pulse => Command::Pulse,
         }
     }
@@ -598,7 +618,9 @@ fn count_effective_commands(batch: &Batch, applied: &ApplyResult, was_due: bool)
             Answer::ReleasedPart { .. } => true,
             Answer::Configured { done }
             | Answer::Disconnected { done }
+            | Answer::Swapped { done }
             | Answer::Shortened { done, .. } => *done,
+            Answer::Rotated { .. } => true,
             Answer::Pulsed => was_due,
             Answer::Refused(_) | Answer::Forbidden(_) => false,
         }
@@ -656,6 +678,11 @@ fn the_state_machine_matches_the_reference_model() {
 fn a_restored_cluster_matches_the_reference_model() {
     let totals = run_scenarios(60, |_| Scenario::above(77));
     assert!(totals.coverage.shortened_grace_periods >= 10, "{:?}", totals.coverage);
+}
+
+#[test]
+fn a_cluster_that_skips_tokens_matches_the_reference_model() {
+    run_scenarios(60, |_| Scenario::above(1 << 51));
 }
 
 #[test]

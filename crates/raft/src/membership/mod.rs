@@ -111,7 +111,7 @@ impl<RT: AsyncRuntime> Members<RT> {
     /// Initialises a cluster. This node must be one of its members, and all members must be up and
     /// belong to no cluster.
     pub(crate) async fn init(&self, cluster_init: ClusterInit) -> Result<ClusterId, Problem> {
-        let ClusterInit { members, state } = cluster_init;
+        let ClusterInit { members, state, uptime_min } = cluster_init;
         let _changing = self.changing.lock().await;
         if let Some(cluster) = self.replica.peers.auth.cluster() {
             let cluster_id = cluster.id.to_string();
@@ -127,7 +127,11 @@ impl<RT: AsyncRuntime> Members<RT> {
         check_names(&members, &members)?;
         let secret = ClusterSecret::generate::<RT>();
         let id = ClusterId::generate(&self.cluster_name, RT::thread_rng().next_u64());
-        self.introduce_to_all(members.iter().filter(|member| *member != own)).await?;
+        let others = || members.iter().filter(|member| *member != own);
+        let uptimes = self.introduce_to_all(others()).await?;
+        for (member, uptime) in others().zip(uptimes).chain([(own, self.replica.uptime())]) {
+            check_uptime(member, uptime, uptime_min)?;
+        }
         let state = state.unwrap_or_else(|| LeaseState::new(self.settings.clone()));
         // Choose the data version now, while all members are up. Later, a single member that is
         // down would block the upgrade to this version.
@@ -147,13 +151,16 @@ impl<RT: AsyncRuntime> Members<RT> {
         }
     }
 
-    /// Probes all prospective members.
-    async fn introduce_to_all(&self, nodes: impl Iterator<Item = &Member>) -> Result<(), Problem> {
+    /// Probes all prospective members. Returns how long each has run.
+    async fn introduce_to_all(
+        &self,
+        nodes: impl Iterator<Item = &Member>,
+    ) -> Result<Vec<Duration>, Problem> {
         let calls = nodes.map(|node| async move {
             let reply = self.replica.introduce_to(node, Lane::Urgent).await;
-            reply.map_err(|fault| cannot_join(node, fault))
+            Ok(Duration::from_millis(reply.map_err(|fault| cannot_join(node, fault))?.uptime_ms))
         });
-        future::join_all(calls).await.into_iter().try_for_each(|reply| Ok(reply.map(drop)?))
+        future::join_all(calls).await.into_iter().collect()
     }
 
     /// Contacts members at their new addresses. Both sides of such a call verify each other, and
@@ -180,7 +187,7 @@ impl<RT: AsyncRuntime> Members<RT> {
             return Ok(true);
         }
         self.reconcile().await;
-        reached.map(|()| false)
+        reached.map(|_| false)
     }
 
     /// Takes the next steps of a membership change. Adding a voter or removing a non-member is a
@@ -482,6 +489,24 @@ impl<RT: AsyncRuntime> Members<RT> {
             set_by,
         })
     }
+}
+
+/// Refuses a node that has just started, because clients may still hold leases of a cluster that
+/// ran on its machine before.
+fn check_uptime(
+    node: &Member,
+    uptime: Duration,
+    uptime_min: Duration,
+) -> Result<(), MembersRefusal> {
+    if uptime >= uptime_min {
+        return Ok(());
+    }
+    let seconds = (uptime_min - uptime).as_millis().div_ceil(1_000);
+    let why = format!(
+        "the node has just started, so clients may still hold leases of an earlier cluster; retry \
+         in {seconds} s"
+    );
+    Err(cannot_join(node, why))
 }
 
 fn cannot_join(node: &Member, why: impl ToString) -> MembersRefusal {

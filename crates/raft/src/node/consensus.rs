@@ -40,6 +40,7 @@ pub(crate) trait Consensus: Any + Send + Sync {
     ) -> Result<(), Fault>;
     fn wake_proposer(&self);
     fn proof_epoch(&self) -> u64;
+    fn uptime(&self) -> Duration;
     fn latencies(&self) -> LatencyReport;
     fn measurements(&self) -> Measurements;
     fn committed_members(&self) -> Option<CommittedMembers>;
@@ -79,6 +80,10 @@ impl<RT: AsyncRuntime> Consensus for Members<RT> {
 
     fn proof_epoch(&self) -> u64 {
         self.replica.progress.borrow().summary.as_ref().map_or(0, |summary| summary.proof_epoch)
+    }
+
+    fn uptime(&self) -> Duration {
+        self.replica.uptime()
     }
 
     fn latencies(&self) -> LatencyReport {

@@ -135,6 +135,7 @@ impl<RT: AsyncRuntime> Handler<RT> {
             removed_node_ids,
             applied_index,
             priority: latencies.own_priority().0,
+            uptime_ms: u64::try_from(self.replica.uptime().as_millis()).unwrap_or(u64::MAX),
         }
     }
 

@@ -208,6 +208,11 @@ impl Node {
         self.inner.consensus.measurements()
     }
 
+    /// How long this node has run, by the slower of its clocks.
+    pub fn uptime(&self) -> Duration {
+        self.inner.consensus.uptime()
+    }
+
     /// The clocks of this node.
     pub fn clock(&self) -> &Arc<dyn Clock> {
         &self.inner.clock

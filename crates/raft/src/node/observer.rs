@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use leasehold_host::TaskFailure;
+use leasehold_types::FencingToken;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::Fatal;
 use openraft::type_config::alias::WatchReceiverOf;
@@ -196,7 +197,7 @@ fn build_status<RT: AsyncRuntime>(replica: &Replica<RT>) -> NodeStatus {
         at: summary.map(|summary| summary.at).unwrap_or_default(),
         grace_period_end: summary.map(|summary| summary.grace_period_end),
         claims: summary.map_or(0, |summary| summary.claims),
-        last_token: summary.and_then(|summary| summary.last_token),
+        last_token: summary.and_then(|summary| FencingToken::new(summary.next_token.get() - 1)),
         has_quorum: if leads { has_majority } else { follows },
         serving: if leads { is_anchored && summary.is_some() && has_majority } else { follows },
         members,

@@ -187,7 +187,7 @@ async fn start<RT: AsyncRuntime>(
     let save_every = limits.groups_unsaved_max;
     let rollback =
         RollbackDetector::new(own.clone(), memory, directory.clone(), failure.clone(), save_every);
-    let auth = PeerAuth::new(own, &identity.start, reached, cluster, rollback);
+    let auth = PeerAuth::new(own, &identity.start, reached, cluster, rollback, clock.clone());
     let peers = Arc::new(Peers::new(transport, auth, execution));
     let quorum = Arc::new(QuorumGate::new(timing.clone()));
     let latencies = Arc::new(Latencies::new(id, store.syncs(), timing.clone()));
@@ -215,6 +215,7 @@ async fn start<RT: AsyncRuntime>(
         quorum,
         latencies,
         timing,
+        started: clock.read(),
         failure,
         stop: stopped,
     });

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use leasehold_api::pb::peer::v1 as pb;
+use leasehold_clock::Clock;
 use leasehold_core::DataVersion;
 use leasehold_disk::{BootRecord, SyncedGroup};
 
@@ -22,14 +23,15 @@ use crate::library::types::{ClusterKey, Membership};
 pub(crate) struct PeerAuth {
     /// This node's own disk id, name and addresses.
     pub(crate) own: Member,
-    /// The identity that this node sends to peers. `reached` and `cluster_id` are added for each
-    /// message.
+    /// The identity that this node sends to peers. `reached`, `cluster_id` and `time_token` are
+    /// added for each message.
     peer_info: pb::PeerInfo,
     /// How far this node's log is synced: the number of the newest synced group. A group consists
     /// of the records that are written with one fsync.
     pub(crate) reached: SyncedGroup,
     pub(crate) identity: ClusterIdentity,
     pub(crate) rollback: RollbackDetector,
+    pub(crate) clock: Arc<dyn Clock>,
 }
 
 impl PeerAuth {
@@ -39,6 +41,7 @@ impl PeerAuth {
         reached: SyncedGroup,
         identity: ClusterIdentity,
         rollback: RollbackDetector,
+        clock: Arc<dyn Clock>,
     ) -> Self {
         let peer_info = pb::PeerInfo {
             name: own.name.to_string(),
@@ -47,7 +50,7 @@ impl PeerAuth {
             data_version: DataVersion::NEWEST.number().into(),
             ..to_peer_info(own.node_id(), start, 0)
         };
-        Self { own, peer_info, reached, identity, rollback }
+        Self { own, peer_info, reached, identity, rollback, clock }
     }
 
     /// `None` if this node belongs to no cluster yet.
@@ -81,7 +84,13 @@ impl PeerAuth {
     /// position, so call this only after the request has been processed.
     pub(crate) fn peer_info(&self) -> pb::PeerInfo {
         let cluster_id = self.cluster().map(|it| it.id.as_str().to_owned()).unwrap_or_default();
-        pb::PeerInfo { reached: self.reached.get(), cluster_id, ..self.peer_info.clone() }
+        let time_token = self.clock.time_token();
+        pb::PeerInfo {
+            reached: self.reached.get(),
+            cluster_id,
+            time_token,
+            ..self.peer_info.clone()
+        }
     }
 
     pub(crate) fn call_to(&self, member: &Member) -> pb::Call {
@@ -149,7 +158,8 @@ mod tests {
         let (reached, cluster) = (SyncedGroup::new(recovered), ClusterIdentity::default());
         let (directory, failure) = (Directory::default(), Failure::none());
         let rollback = RollbackDetector::new(own.clone(), memory, directory, failure, SAVE_EVERY);
-        (PeerAuth::new(own, &identity.start, reached.clone(), cluster, rollback), reached)
+        let clock = Arc::new(leasehold_clock::MachineClock);
+        (PeerAuth::new(own, &identity.start, reached.clone(), cluster, rollback, clock), reached)
     }
 
     impl PeerAuth {

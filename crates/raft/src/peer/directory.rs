@@ -10,10 +10,11 @@ use parking_lot::RwLock;
 
 use crate::config::Member;
 
-/// The advertised name, addresses and data version of each node. Cheap to clone.
+/// The advertised name, addresses, data version and time of each node. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Directory {
     heard: Arc<RwLock<BTreeMap<NodeId, (Member, DataVersion)>>>,
+    time_tokens: Arc<RwLock<BTreeMap<NodeId, u64>>>,
 }
 
 impl Directory {
@@ -22,6 +23,16 @@ impl Directory {
     pub(crate) fn record_advertised(&self, node_id: NodeId, member: Member, version: DataVersion) {
         let mut heard = self.heard.write();
         heard.insert(node_id, (member, version));
+    }
+
+    /// Records the token of the time that a node's clock has just shown.
+    pub(crate) fn record_time_token(&self, node_id: NodeId, token: u64) {
+        self.time_tokens.write().insert(node_id, token);
+    }
+
+    /// The token of the time that a node's clock last showed. 0 for an unknown node.
+    pub(crate) fn time_token(&self, node_id: NodeId) -> u64 {
+        self.time_tokens.read().get(&node_id).copied().unwrap_or_default()
     }
 
     /// Records that a node was restarted. It may run an older binary now.

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use leasehold_core::{Batch, Command, DataVersion};
-use leasehold_types::LeaseTime;
+use leasehold_core::{Batch, Command, DataVersion, is_skip_effective};
+use leasehold_types::{FencingToken, LeaseTime};
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::Fatal;
 use openraft::raft::ClientWriteResult;
@@ -14,7 +14,7 @@ use super::in_flight::PendingBatch;
 use super::lease_clock::LeaseClock;
 use super::queued::QueuedCommand;
 use super::{Proposer, refuse_too_new};
-use crate::library::types::{Leadership, LogData, Types};
+use crate::library::types::{Leadership, LogData, Types, is_majority};
 use crate::replica::Raft;
 use crate::state_machine::progress::{Anchor, StateSummary};
 
@@ -33,6 +33,10 @@ impl<RT: AsyncRuntime> Proposer<RT> {
         }
         // There is no state until the first log entry is applied.
         let Some(summary) = progress.summary else { return };
+        let version = self.version(&summary);
+        if version >= DataVersion::V2 && self.skip_to.is_none() {
+            self.skip_to = self.time_token_of_majority();
+        }
         let mut at = self.advance_clock(summary.at);
         while self.time_until_next_batch().is_zero() {
             // A batch of delayed renewals replaces a pulse.
@@ -41,11 +45,10 @@ impl<RT: AsyncRuntime> Proposer<RT> {
                 if is_pulse_due { self.queue.take(now) } else { self.queue.take_if_due(now) };
             if batch.is_empty() {
                 if is_pulse_due {
-                    self.pulse(term, &summary).await;
+                    self.pulse(term, version, &summary).await;
                 }
                 return;
             }
-            let version = self.version(&summary);
             let batch = refuse_too_new(batch, version);
             if batch.is_empty() {
                 continue;
@@ -53,7 +56,7 @@ impl<RT: AsyncRuntime> Proposer<RT> {
             // The timestamp must not be older than any command, so the clock is read after the
             // batch was taken.
             at = self.advance_clock(summary.at);
-            self.propose(term, version, at, batch).await;
+            self.propose(term, version, &summary, at, batch).await;
         }
     }
 
@@ -62,6 +65,7 @@ impl<RT: AsyncRuntime> Proposer<RT> {
         if !entered {
             self.lease_clock = Some(LeaseClock::from_anchor(anchor));
             self.last_stamp = LeaseTime::default();
+            self.skip_to = None;
             tracing::info!(
                 term = anchor.term,
                 lease_time = anchor.at.0,
@@ -91,16 +95,35 @@ impl<RT: AsyncRuntime> Proposer<RT> {
         read.map_or(summary.version, |read| read.max(summary.version))
     }
 
+    /// The token of the latest time that the clocks of a majority have reached. So one clock that
+    /// is far ahead wastes no tokens. This needs no call, because each vote has reported a clock.
+    fn time_token_of_majority(&self) -> Option<FencingToken> {
+        let (metrics, own) = (self.replica.metrics(), self.clock.time_token());
+        let members = metrics.membership_config.membership();
+        let token_of =
+            |id| if id == metrics.id { own } else { self.replica.directory.time_token(id) };
+        let is_reached = |token: &u64| is_majority(members, |id| token_of(id) >= *token);
+        FencingToken::new(members.voter_ids().map(token_of).filter(is_reached).max()?)
+    }
+
+    /// The skip for an entry of this version. Every entry carries it until it has been applied,
+    /// because an earlier entry may be refused.
+    fn pending_skip(&self, version: DataVersion, summary: &StateSummary) -> Option<FencingToken> {
+        let is_pending = |to: &FencingToken| is_skip_effective(summary.next_token, *to);
+        self.skip_to.filter(is_pending).filter(|_| version >= DataVersion::V2)
+    }
+
     async fn propose(
         &mut self,
         term: u64,
         version: DataVersion,
+        summary: &StateSummary,
         at: LeaseTime,
         queued: Vec<QueuedCommand<RT::Instant>>,
     ) {
         let (commands, waiters) =
             queued.into_iter().map(|queued| (queued.command, queued.waiter)).unzip();
-        let batch = Batch { version, at, skip_to: None, commands };
+        let batch = Batch { version, at, skip_to: self.pending_skip(version, summary), commands };
         let data = LogData::from_batch(&batch);
         self.last_stamp = self.last_stamp.max(at);
         self.proposing += 1;
@@ -124,10 +147,10 @@ impl<RT: AsyncRuntime> Proposer<RT> {
 
     /// Proposes a pulse, an entry with a timestamp but without client commands. It expires claims,
     /// and persists the lease time that has passed.
-    async fn pulse(&mut self, term: u64, summary: &StateSummary) {
+    async fn pulse(&mut self, term: u64, version: DataVersion, summary: &StateSummary) {
         let at = self.advance_clock(summary.at);
-        let version = self.version(summary);
-        let batch = Batch { version, at, skip_to: None, commands: vec![Command::Pulse] };
+        let skip_to = self.pending_skip(version, summary);
+        let batch = Batch { version, at, skip_to, commands: vec![Command::Pulse] };
         self.last_stamp = at;
         self.proposing += 1;
         let data = LogData::from_batch(&batch);
@@ -141,8 +164,11 @@ impl<RT: AsyncRuntime> Proposer<RT> {
             // entry is in flight, a pulse must expire them immediately.
             return summary.at;
         }
-        if self.proposing == 0 && self.version(summary) > summary.version {
-            // An idle cluster must reach the new version too.
+        let version = self.version(summary);
+        let is_outdated =
+            version > summary.version || self.pending_skip(version, summary).is_some();
+        if is_outdated && self.proposing == 0 {
+            // An idle cluster must reach the new version, and skip its tokens, too.
             return summary.at;
         }
         let newest = self.last_stamp.max(summary.at);

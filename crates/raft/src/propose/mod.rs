@@ -33,7 +33,7 @@ use leasehold_clock::Clock;
 use leasehold_core::{Command, DataVersion};
 use leasehold_host::requeue;
 use leasehold_limits::table::QUEUE_WAIT;
-use leasehold_types::{Fault, LeaseTime, Source};
+use leasehold_types::{Fault, FencingToken, LeaseTime, Source};
 use openraft::async_runtime::WatchReceiver;
 use openraft_rt::{AsyncRuntime, Instant};
 
@@ -82,6 +82,8 @@ pub(crate) struct Proposer<RT: AsyncRuntime> {
     /// The largest timestamp proposed in this term. Reset after a refusal, because a refused entry
     /// does not expire any claim.
     last_stamp: LeaseTime,
+    /// The token to which this leader skips. It is chosen once in each term.
+    skip_to: Option<FencingToken>,
     /// After a refusal, nothing is sent until this instant, or until the leader changes.
     hold_until: Option<RT::Instant>,
     /// When the queue was last searched for overdue commands.
@@ -108,6 +110,7 @@ impl<RT: AsyncRuntime> Proposer<RT> {
             forwarding: 0,
             lease_clock: None,
             last_stamp: LeaseTime::default(),
+            skip_to: None,
             hold_until: None,
             searched: None,
         }

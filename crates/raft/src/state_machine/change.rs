@@ -1,5 +1,6 @@
 //! Notifications about changes of the replicated state.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use leasehold_core::{Event, Renewals};
@@ -36,6 +37,8 @@ pub struct AppliedBatch {
     pub events: Vec<Event>,
     /// The renewed leases.
     pub renewals: Renewals,
+    /// The revisions that the batch has skipped.
+    pub skipped_revisions: Option<Range<Revision>>,
     /// Whether this process has proposed the batch as the leader. Only this field differs between
     /// nodes. It is false when the log is replayed, so that metrics do not count a batch twice.
     pub is_proposed_here: bool,

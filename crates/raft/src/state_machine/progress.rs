@@ -43,7 +43,7 @@ pub(crate) struct StateSummary {
     pub(crate) needs_pulses: bool,
     pub(crate) grace_period_end: LeaseTime,
     pub(crate) claims: u64,
-    pub(crate) last_token: Option<FencingToken>,
+    pub(crate) next_token: FencingToken,
     pub(crate) proof_epoch: u64,
     pub(crate) stamp_interval_ms: u64,
 }
@@ -59,7 +59,7 @@ impl StateSummary {
             needs_pulses: state.needs_pulses(),
             grace_period_end: state.grace_period_end(),
             claims: state.claims_len() as u64,
-            last_token: state.last_token(),
+            next_token: state.next_token(),
             proof_epoch: state.proof_epoch(),
             stamp_interval_ms: state.settings().stamp_interval_ms,
         }

@@ -16,6 +16,7 @@ mod partial_partitions;
 mod power_cuts;
 mod queue;
 mod replication;
+mod rollback;
 mod snapshots;
 mod stamps;
 mod support;

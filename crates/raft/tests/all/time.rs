@@ -163,3 +163,30 @@ async fn overdue_claims_beyond_the_batch_limit_expire_even_if_the_clock_does_not
     assert!(items[0].is_ok(), "{renewed:?}");
     cluster.shutdown().await;
 }
+
+#[tokio::test]
+async fn a_cluster_is_initialised_only_when_every_member_has_run_long_enough() {
+    let clock = ManualClock::default();
+    let mut cluster =
+        Cluster::prepare(Options { clock: Arc::new(clock.clone()), ..Options::default() });
+    for id in 1..=3 {
+        cluster.start_node(id).await;
+    }
+    let init = async |cluster: &Cluster| {
+        let members = Vec::from_iter(cluster.nodes.values().map(|node| node.own().clone()));
+        let uptime_min = Duration::from_secs(30);
+        cluster.node(1).init(leasehold_raft::ClusterInit { uptime_min, ..members.into() }).await
+    };
+    for restarted in [1, 3] {
+        clock.advance(60_000);
+        cluster.stop(restarted).await;
+        cluster.start_node(restarted).await;
+        clock.advance(29_999);
+        let refusal = init(&cluster).await.expect_err("too early").to_string();
+        assert!(refusal.contains(&format!("node-{restarted} cannot join")), "{refusal}");
+        assert!(refusal.contains("retry in 1 s"), "{refusal}");
+    }
+    clock.advance(1);
+    init(&cluster).await.expect("all have run for 30 s");
+    cluster.shutdown().await;
+}

@@ -34,6 +34,9 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 const LONGEST_CLAIMS_LISTED: usize = 10;
 /// The maximum grace period of a new cluster.
 const GRACE_PERIOD_MAX_MS: u64 = 366 * 24 * 3_600_000;
+/// A new cluster grants nothing until all its nodes have run for this long, because it may replace
+/// a lost one. This is the default ttl of the client libraries.
+const INIT_WAIT: Duration = Duration::from_secs(30);
 
 impl Call for pb::NodeInfoRequest {
     const RPC: Rpc = rpcs::NODE_INFO;
@@ -48,6 +51,7 @@ impl Call for pb::NodeInfoRequest {
             // node until the node has received the log.
             own.disk_id = own.disk_id.without_key();
         }
+        let expected = pipeline.admission.expected_cluster.get().filter(|_| initial.is_none());
         Ok(pb::NodeInfoResponse {
             cluster_id: pipeline.cluster_id(),
             node_id: own.node_id().0,
@@ -62,6 +66,8 @@ impl Call for pb::NodeInfoRequest {
                 .iter()
                 .flat_map(|state| settings_as_text(state.settings()))
                 .collect(),
+            init_wait: Some(duration_from_std(INIT_WAIT.saturating_sub(pipeline.node.uptime()))),
+            expected_cluster_id: expected.map(ToString::to_string).unwrap_or_default(),
         })
     }
 }
@@ -411,7 +417,7 @@ async fn release_in_steps(
 }
 
 fn init_from_wire(defaults: &Settings, request: pb::InitRequest) -> Result<ClusterInit, BadField> {
-    let pb::InitRequest { members, first_token, grace_period, settings } = request;
+    let pb::InitRequest { members, first_token, grace_period, settings, skip_wait } = request;
     let members = nodes_from_wire("members", members)?;
     let values = settings.iter().map(|(name, value)| (name.as_str(), value.as_str()));
     let settings = with_settings(defaults, values)?;
@@ -429,7 +435,9 @@ fn init_from_wire(defaults: &Settings, request: pb::InitRequest) -> Result<Clust
         return Err(BadField::new("grace_period", got, allowed));
     }
     let state = Some(LeaseState::after_lost_cluster(settings, first_token, grace_period_ms));
-    Ok(ClusterInit { members, state })
+    let wait = if skip_wait { Duration::ZERO } else { INIT_WAIT };
+    let uptime_min = wait.saturating_sub(Duration::from_millis(grace_period_ms));
+    Ok(ClusterInit { members, state, uptime_min })
 }
 
 /// Changes one setting, unless its name is empty. Returns the settings in effect.
@@ -483,7 +491,7 @@ async fn transfer_leader_to(node: &Node, to: u64) -> Result<pb::TransferLeaderRe
 
 /// Builds the backup response. Slow for a large state, because it scans every claim.
 pub(crate) fn backup_to_wire(cluster_id: String, state: &FrozenState) -> pb::BackupResponse {
-    let Summary { settings, next_token, grace_period_ms, claims, longest } =
+    let Summary { settings, next_token, skipped_tokens, grace_period_ms, claims, longest } =
         state.summary(LONGEST_CLAIMS_LISTED);
     let long_lease = |lease: LongLease| pb::LongLease {
         resource: lease.resource.to_string(),
@@ -506,6 +514,7 @@ pub(crate) fn backup_to_wire(cluster_id: String, state: &FrozenState) -> pb::Bac
         settings: settings_as_text(&settings).into_iter().collect(),
         claims,
         longest,
+        skipped_tokens,
     }
 }
 

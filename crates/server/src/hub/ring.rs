@@ -5,6 +5,7 @@
 //! events of one batch.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 
 use leasehold_raft::AppliedBatch;
@@ -26,12 +27,15 @@ pub(super) struct Ring {
     oldest: Revision,
     /// The latest revision that the ring has received.
     reached: Revision,
+    /// The revisions that new leaders have skipped, oldest first. A watch cannot resume there,
+    /// because its client has seen events that the cluster forgot when it went back.
+    skipped: VecDeque<Range<Revision>>,
 }
 
 impl Ring {
     pub(super) fn new(revision: Revision, events_max: usize) -> Self {
-        let batches = VecDeque::new();
-        Self { batches, events: 0, events_max, oldest: revision, reached: revision }
+        let (batches, skipped) = (VecDeque::new(), VecDeque::new());
+        Self { batches, events: 0, events_max, oldest: revision, reached: revision, skipped }
     }
 
     /// Drops all events, because the state jumped to `revision` and the events in between are not
@@ -46,6 +50,10 @@ impl Ring {
             return;
         }
         self.reached = batch.revision;
+        if let Some(skipped) = &batch.skipped_revisions {
+            self.skipped.retain(|older| older.end > self.oldest);
+            self.skipped.push_back(skipped.clone());
+        }
         if batch.events.is_empty() {
             return;
         }
@@ -74,11 +82,11 @@ impl Ring {
 
     /// Like [`Self::read`], but returns whole batches until they have `enough` events together.
     pub(super) fn read_some(&self, after: Revision, enough: usize) -> Result<Chunk, WatchRefusal> {
-        if after < self.oldest {
-            return Err(WatchRefusal::NotRetained {
-                asked: after.0,
-                oldest_revision: self.oldest.0,
-            });
+        let next_skip = self.skipped.get(self.skipped.partition_point(|it| it.end <= after));
+        let skipped_to = next_skip.filter(|it| it.contains(&after)).map(|it| it.end);
+        let oldest = self.oldest.max(skipped_to.unwrap_or_default());
+        if after < oldest {
+            return Err(WatchRefusal::NotRetained { asked: after.0, oldest_revision: oldest.0 });
         }
         let mut events = 0;
         let mut batches = Vec::new();
@@ -200,6 +208,23 @@ pub(super) mod tests {
         assert_eq!(revisions(&ring, 12, ""), (vec![13, 16], 16));
         assert_eq!(revisions(&ring, 13, ""), (vec![16], 16));
         assert_eq!(revisions(&ring, 16, ""), (vec![], 16));
+    }
+
+    #[test]
+    fn a_watch_resumes_before_and_after_skipped_revisions_but_not_among_them() {
+        let mut ring = ring_of_three();
+        for (skipped, revision) in [(17..99, 100), (101..199, 200)] {
+            let skipped_revisions = Some(Revision(skipped.start)..Revision(skipped.end));
+            let plain = Arc::unwrap_or_clone(batch(revision, vec![ended(revision, "a", 5)]));
+            ring.push(Arc::new(AppliedBatch { skipped_revisions, ..plain }));
+        }
+        assert_eq!(revisions(&ring, 16, ""), (vec![100, 200], 200));
+        assert_eq!(revisions(&ring, 99, ""), (vec![100, 200], 200));
+        assert_eq!(revisions(&ring, 100, ""), (vec![200], 200));
+        for (asked, oldest_revision) in [(17, 99), (98, 99), (101, 199)] {
+            let refusal = ring.read(Revision(asked)).expect_err("skipped");
+            assert_eq!(refusal, WatchRefusal::NotRetained { asked, oldest_revision });
+        }
     }
 
     #[test]

@@ -157,9 +157,24 @@ async fn a_new_member_reports_an_open_port_hides_its_disk_key_and_refuses_older_
     assert_eq!(reason(&client.session(tokio_stream::empty()).await.unwrap_err()), "NO_LEADER");
 
     // The first token, and so the first revision, comes from the clock.
-    let request = InitRequest { members: vec![before.clone()], ..Default::default() };
+    let request =
+        InitRequest { members: vec![before.clone()], skip_wait: true, ..Default::default() };
     with_retries(async || admin().init(request.clone()).await).await;
     let old = pb::WatchRequest { after_revision: Some(1), ..Default::default() };
     assert_eq!(reason(&open_watch(&mut client, old).await.unwrap_err()), "REVISION_NOT_RETAINED");
     assert_ne!(info().await.node.unwrap().disk_id[8..], before.disk_id[8..]);
+}
+
+#[tokio::test]
+async fn a_node_that_has_just_started_is_initialised_only_with_a_grace_period_for_its_wait() {
+    let directory = tempfile::tempdir().unwrap();
+    let (config, (client, peer)) = node(directory.path()).await;
+    let address = format!("http://{}", config.client_listen);
+    let channel = Endpoint::from_shared(address).unwrap().connect_lazy();
+    tokio::spawn(serve_on(config, Listeners::tcp(client, peer), pending()));
+    let admin = || AdminServiceClient::new(channel.clone());
+    let info = with_retries(async || admin().node_info(NodeInfoRequest {}).await).await;
+    let early = InitRequest { members: Vec::from_iter(info.node), ..Default::default() };
+    assert_eq!(reason(&admin().init(early.clone()).await.unwrap_err()), "CANNOT_JOIN");
+    admin().init(InitRequest { grace_period: info.init_wait, ..early }).await.unwrap();
 }

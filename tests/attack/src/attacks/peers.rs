@@ -46,6 +46,7 @@ impl SpoofedIdentity {
                 reached: u64::MAX - 1,
                 cluster_id: String::new(),
                 data_version: 1,
+                time_token: 0,
             },
         }
     }

@@ -164,8 +164,13 @@ impl Script {
             let info = node.node_info(admin::NodeInfoRequest {}).await?.into_inner();
             if info.cluster_id.is_empty() {
                 let members = info.node.into_iter().collect();
-                node.init(admin::InitRequest { members, first_token: 1, ..Default::default() })
-                    .await?;
+                node.init(admin::InitRequest {
+                    members,
+                    first_token: 1,
+                    skip_wait: true,
+                    ..Default::default()
+                })
+                .await?;
             }
             Ok::<(), tonic::Status>(())
         };

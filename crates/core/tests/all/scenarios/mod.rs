@@ -7,4 +7,5 @@ mod leases;
 mod owners;
 mod reading;
 mod request_ids;
+mod version_2;
 mod waiting;

@@ -2,8 +2,8 @@
 //! specification, not from the crate's code, so that the two are unlikely to have the same bug.
 
 use leasehold_core::{
-    Acquire, Answer, ApplyResult, ClaimAnswer, ClaimState, Command, Event, EventDetails, EventKind,
-    LeaseState, Outcome, Renew, Renewals, Settings,
+    Acquire, Answer, ApplyResult, Batch, ClaimAnswer, ClaimState, Command, Event, EventDetails,
+    EventKind, LeaseState, Outcome, Renew, Renewals, Settings, StoreCounter,
 };
 use leasehold_types::{
     Caller, ClaimOptions, ConnectionTag, EndReason, FencingToken, HeldBy, Holder, LeaseKind,
@@ -25,6 +25,8 @@ pub(crate) struct Model {
     left: Vec<ResourceName>,
     /// The renewals of the current batch.
     renewals: Renewals,
+    pub(crate) store_counters: Vec<(u64, StoreCounter)>,
+    pub(crate) proof_epoch: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -88,11 +90,25 @@ impl Model {
             ended: Vec::new(),
             left: Vec::new(),
             renewals: Renewals::default(),
+            store_counters: Vec::new(),
+            proof_epoch: 0,
         }
     }
 
     pub(crate) fn next_deadline(&self) -> Option<LeaseTime> {
         self.claims.iter().map(due).min().map(LeaseTime)
+    }
+
+    pub(crate) fn apply_batch(&mut self, batch: &Batch) -> ApplyResult {
+        let (to, mut skipped_revisions) = (batch.skip_to.map_or(0, FencingToken::get), None);
+        if 1 << 50 <= self.next_token && self.next_token < to && to <= 1 << 53 {
+            self.next_token = to;
+            if self.revision < to - 1 {
+                skipped_revisions = Some(Revision(self.revision + 1)..Revision(to - 1));
+                self.revision = to - 1;
+            }
+        }
+        ApplyResult { skipped_revisions, ..self.apply(batch.at, &batch.commands) }
     }
 
     pub(crate) fn apply(&mut self, at: LeaseTime, batch: &[Command]) -> ApplyResult {
@@ -127,7 +143,12 @@ impl Model {
             }
         }
         let renewals = std::mem::take(&mut self.renewals);
-        ApplyResult { outcomes: outcomes.into_iter().flatten().collect(), events, renewals }
+        ApplyResult {
+            outcomes: outcomes.into_iter().flatten().collect(),
+            events,
+            renewals,
+            skipped_revisions: None,
+        }
     }
 
     fn outcome(&self, answer: Answer) -> Outcome {
@@ -253,6 +274,8 @@ impl Model {
             Command::Renew(_)
             | Command::Configure(_)
             | Command::ShortenGracePeriod { .. }
+            | Command::SwapStoreCounter { .. }
+            | Command::RotateProofKey
             | Command::Pulse => None,
         };
         self.expire_if_due(named, events);
@@ -510,6 +533,20 @@ impl Model {
                     self.grace_period_end = self.now + remaining_ms;
                 }
                 Answer::Shortened { done, remaining_ms: left.min(*remaining_ms) }
+            }
+            Command::SwapStoreCounter { id, from, to } => {
+                let stored = self.store_counters.iter().find(|it| it.0 == *id).map(|it| it.1);
+                let is_full = stored.is_none() && self.store_counters.len() == 10_000;
+                let done = stored == *from && !stored.is_some_and(|it| it.is_retired) && !is_full;
+                if done {
+                    self.store_counters.retain(|it| it.0 != *id);
+                    self.store_counters.push((*id, *to));
+                }
+                Answer::Swapped { done }
+            }
+            Command::RotateProofKey => {
+                self.proof_epoch += 1;
+                Answer::Rotated { epoch: self.proof_epoch }
             }
             Command::Pulse => Answer::Pulsed,
             Command::Renew(_) => unreachable!("renewed before"),

@@ -25,8 +25,12 @@ pub(crate) fn check(steps: &[Step<'_>]) -> LeaseState {
 pub(crate) fn check_from(mut state: LeaseState, steps: &[Step<'_>]) -> LeaseState {
     let mut history = History::default();
     for (at, commands, expected) in steps {
-        let batch =
-            Batch { version: DataVersion::NEWEST, at: LeaseTime(*at), commands: commands.to_vec() };
+        let batch = Batch {
+            version: DataVersion::NEWEST,
+            at: LeaseTime(*at),
+            skip_to: None,
+            commands: commands.to_vec(),
+        };
         let batch = Batch::decode(&batch.encode()).expect("a batch round-trips");
         let applied = state.apply_batch(&batch);
         let answers = applied.outcomes.iter().map(|outcome| answer(&outcome.answer));
@@ -239,6 +243,8 @@ fn answer(answer: &Answer) -> String {
             format!("shortened: {done}, {remaining_ms} left")
         }
         Answer::Forbidden(resource) => format!("forbidden on {resource}"),
+        Answer::Swapped { done } => format!("swapped: {done}"),
+        Answer::Rotated { epoch } => format!("epoch {epoch}"),
         Answer::Pulsed => "pulsed".into(),
         Answer::Refused(no) => refusal(no),
     }

@@ -120,6 +120,7 @@ impl RollbackDetector {
             && is_same_incarnation(old, peer_info)
         {
             reached.raise(peer_info.reached);
+            self.directory.record_time_token(node_id, peer_info.time_token);
             return Ok(());
         }
         let (mut known, start) = (self.known.lock(), parse_incarnation(peer_info)?);
@@ -140,6 +141,7 @@ impl RollbackDetector {
             reached.raise(peer_info.reached);
             self.accepted.lock().insert(node_id, (peer_info.clone(), reached));
         }
+        self.directory.record_time_token(node_id, peer_info.time_token);
         self.directory.record_advertised(
             node_id,
             member,

@@ -22,6 +22,7 @@ pub(crate) fn is_same_incarnation(one: &pb::PeerInfo, other: &pb::PeerInfo) -> b
         reached: _,
         cluster_id: _,
         data_version: _,
+        time_token: _,
     } = one;
     (boot_id, node_id, incarnation, recovered, past)
         == (&other.boot_id, &other.node_id, &other.incarnation, &other.recovered, &other.past)

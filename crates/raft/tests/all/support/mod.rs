@@ -64,7 +64,8 @@ pub struct Cluster {
     pub net: Net,
     pub disks: BTreeMap<u64, FakeDisk>,
     pub nodes: BTreeMap<u64, Node>,
-    options: Options,
+    /// Applies to each node at its start.
+    pub options: Options,
     /// The offset for the ids of nodes that start on an empty disk. It grows with each wiped disk,
     /// because ids are never reused.
     ids_from: u64,

@@ -382,7 +382,8 @@ pub(crate) async fn init(nodes: Vec<Channel>) {
             with_retries(async || admin.clone().node_info(admin::NodeInfoRequest {}).await).await;
         members.extend(info.node);
     }
-    let request = admin::InitRequest { members, first_token: 1, ..Default::default() };
+    let request =
+        admin::InitRequest { members, first_token: 1, skip_wait: true, ..Default::default() };
     with_retries(async || admins[0].clone().init(request.clone()).await).await;
 }
 
