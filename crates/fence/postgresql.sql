@@ -122,7 +122,7 @@ do $$ begin
   end if;
 end $$;
 
--- The values of the store.
+-- The values of the store. The row with the resource '' is the counter with which a store notices that this database went back.
 create table if not exists leasehold.value (
   resource text collate "C",
   key text collate "C",

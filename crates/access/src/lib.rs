@@ -1,5 +1,5 @@
 //! Access control: a client's authenticated identity ([`Principal`]), the rules that say what it
-//! may do ([`Rules`]), and grant proofs ([`GrantKeys`]).
+//! may do ([`Rules`]), and grant proofs ([`ProofKey`]).
 //!
 //! The table [`rpcs::ALL`] maps each call to the permission that it needs. Servers check the
 //! permissions with it, and a test compares it with the proto files.
@@ -18,5 +18,5 @@ pub use bad_toml::{BadToml, from_table, from_toml};
 pub use certificate::CertificateFields;
 pub use permission::{Permission, Scope};
 pub use principal::{BadCertificate, Pattern, Principal};
-pub use proof::{BadGrantKeys, Grant, GrantKeys};
+pub use proof::{Grant, ProofKey};
 pub use rules::{BadRules, BearerHash, Rule, Rules};

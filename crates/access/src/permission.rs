@@ -23,13 +23,15 @@ pub enum Permission {
     Backup,
     /// Prune the store's marks under a prefix. A wrong floor can lock out the prefix's holders.
     Prune,
+    /// Act as a store of the cluster: check tokens, and fetch the key for proofs.
+    Store,
     /// Change the cluster or the store as a whole.
     Admin,
 }
 
 impl Permission {
     /// All permissions.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Hold,
         Self::Inspect,
         Self::Read,
@@ -37,6 +39,7 @@ impl Permission {
         Self::Force,
         Self::Backup,
         Self::Prune,
+        Self::Store,
         Self::Admin,
     ];
 
@@ -50,6 +53,7 @@ impl Permission {
             Self::Force => "force",
             Self::Backup => "backup",
             Self::Prune => "prune",
+            Self::Store => "store",
             Self::Admin => "admin",
         }
     }
@@ -57,7 +61,7 @@ impl Permission {
     /// Whether a rule with this permission for `resources` also gives the permission `other`.
     pub(crate) fn includes(self, other: Self, resources: &str) -> bool {
         match (self, other) {
-            (Self::Admin, Self::Backup | Self::Prune) => resources.is_empty(),
+            (Self::Admin, Self::Backup | Self::Prune | Self::Store) => resources.is_empty(),
             // A prune lists the live leases, because its floor must stay below their tokens.
             (Self::Prune, Self::Inspect) => true,
             _ => self == other,

@@ -51,7 +51,7 @@ macro_rules! rpcs {
 }
 
 use Needs::{AnyPermission, Nothing, OfClaim, Prefix, Resource, Server};
-use Permission::{Admin, Backup, Force, Hold, Inspect, Prune, Read, Write};
+use Permission::{Admin, Backup, Force, Hold, Inspect, Prune, Read, Store, Write};
 
 const OWNER: &str =
     "the request id or the owner's token is enough, so that a rule change cannot end a lease";
@@ -88,6 +88,15 @@ rpcs! {
         DIAGNOSE = "Diagnose" AnyPermission;
         HISTORY = "History" Prefix(Inspect);
         RECORD_BACKUP = "RecordBackup" Server(Backup);
+    }
+    "leasehold.admin.v1.WitnessService": {
+        POLL = "Poll" Server(Store);
+        LIST_TOKENS = "ListTokens" Server(Store);
+        CONFIRM_TOKENS = "ConfirmTokens" Server(Store);
+        REPORT_REFUSALS = "ReportRefusals" Server(Store);
+        SWAP_COUNTER = "SwapCounter" Server(Store);
+        LIST_COUNTERS = "ListCounters" Server(Store);
+        ROTATE_PROOF_KEY = "RotateProofKey" Server(Admin);
     }
     "leasehold.store.v1.StoreService": {
         STORE_WRITE = "Write" Resource(Write);

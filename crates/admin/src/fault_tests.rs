@@ -351,7 +351,7 @@ async fn store_operations_fail_for_a_floor_ahead_two_databases_or_an_unknown_out
         StoreClient::with_config(admin.with_endpoints(&addresses(ids), "").config).unwrap()
     };
     for (id, code, text) in [(7, 69, "lost"), (8, 2, "--above 7"), (9, 2, "--above 8")] {
-        assert_fails(admin.adopt(&store(&[id]), "test-1", false).await, code, text);
+        assert_fails(admin.adopt(&store(&[id]), "test-1", false, None).await, code, text);
     }
     let (mixed, wrong) = (store(&[7, 8]), leasehold_types::StoreRefusal::WrongDatabase);
     assert_eq!(admin.prune(&mixed, "job/").await, Err(wrong.clone().into()));

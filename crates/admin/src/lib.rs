@@ -22,6 +22,7 @@ mod readdress;
 mod restore;
 mod store;
 mod unreachable;
+mod witness;
 
 pub use change::Transfer;
 pub use cluster::GracePeriod;
@@ -38,3 +39,4 @@ pub use membership::ClusterMembers;
 pub use node::{Member, NodeReport, Role};
 pub use restore::RestoredStore;
 pub use store::{Adoption, LoweredFloor, MarkReset, OldestLease, PruneResult};
+pub use witness::Replaces;

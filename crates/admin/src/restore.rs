@@ -10,6 +10,7 @@ use serde::Serialize;
 use crate::error::Error;
 use crate::handle::Admin;
 use crate::store::call_any_store;
+use crate::witness::Replaces;
 
 /// How often a step is sent while its outcome is unknown.
 const STEP_ATTEMPTS: usize = 3;
@@ -29,7 +30,8 @@ pub struct RestoredStore {
 
 impl Admin {
     /// Uploads a backup to an empty store, and binds the store to the cluster at the endpoints. The
-    /// store then refuses all tokens that were issued before. An unfinished restore is discarded.
+    /// store then refuses all tokens that were issued before. An unfinished restore is discarded,
+    /// and the database that the store replaces is retired.
     ///
     /// `backup` is the status in the backup's first part. `next_part` returns the entries of each
     /// further part, and `None` once it has checked the whole backup. With `is_mistyped`, the
@@ -38,10 +40,15 @@ impl Admin {
         &self,
         store: &StoreClient,
         backup: &StoreStatus,
-        is_mistyped: bool,
+        (is_mistyped, replaces): (bool, Option<Replaces>),
         mut next_part: impl AsyncFnMut() -> Result<Option<Vec<pb::BackupEntry>>, E>,
     ) -> Result<RestoredStore, E> {
         let (admin, status, next_token) = self.check_restore(store, backup, is_mistyped).await?;
+        // The store refuses the first step of these, with the right reason.
+        let is_refused = !status.is_restore_unfinished && status.resources > 0
+            || !["", &*admin.config.cluster_id].contains(&&*status.cluster_id);
+        let replaces = if is_refused { Some(Replaces::Nothing) } else { replaces };
+        let replaced = admin.find_replaced(&status, Some(backup), replaces).await?;
         let (cluster_id, mut progress) = (admin.config.cluster_id.clone(), self.progress());
         let restore_id = (u128::from_le_bytes(self.config.random.draw()) as u64).max(1);
         let database_id = status.database_id;
@@ -69,6 +76,7 @@ impl Admin {
             sequence += 1;
             progress.report(format!("{keys} of {} keys", backup.keys));
         }
+        admin.retire(replaced).await?;
         // Read the floor last, because the old store may have accepted tokens during the upload.
         let no_floor = |error| {
             Error::NoAnswer(format!("cluster {cluster_id} did not report its next token: {error}"))

@@ -18,6 +18,7 @@ use tonic::{Code, Response, Status};
 use crate::error::Error;
 use crate::handle::Admin;
 use crate::membership::ClusterMembers;
+use crate::witness::Replaces;
 
 /// The result of [`Admin::reset_mark`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -109,7 +110,7 @@ impl Admin {
         let admin = self.with_endpoints(addresses, &cluster.cluster_id);
         let NodeInfoResponse { first_token, grace_period, .. } = admin.any_node_info().await?;
         if cluster.changed {
-            return send_adopt(store, before, &cluster.cluster_id, first_token)
+            return send_adopt(store, before, &cluster.cluster_id, (first_token, true))
                 .await
                 .map(|()| true);
         }
@@ -123,7 +124,9 @@ impl Admin {
             return Ok(false);
         }
         // A cluster that went back has forgotten its grants, but has skipped their tokens.
-        send_adopt(store, before, &cluster.cluster_id, backup.next_token).await.map(|()| true)
+        send_adopt(store, before, &cluster.cluster_id, (backup.next_token, true))
+            .await
+            .map(|()| true)
     }
 
     async fn any_node_info(&self) -> Result<NodeInfoResponse, Error> {
@@ -133,12 +136,13 @@ impl Admin {
 
     /// Binds the store to the cluster at the endpoints, which must have this id. With
     /// `is_mistyped`, the operator confirms that the store's tokens above the cluster's are
-    /// mistakes. They stay in the store.
+    /// mistakes. They stay in the store. Retires the database that the store replaces.
     pub async fn adopt(
         &self,
         store: &StoreClient,
         cluster_id: &str,
         is_mistyped: bool,
+        replaces: Option<Replaces>,
     ) -> Result<Adoption, Error> {
         // The configured id may still be that of the lost cluster.
         let admin = self.with_endpoints(&self.config.endpoints, "").pinned_to_cluster().await?;
@@ -152,7 +156,7 @@ impl Admin {
         check_one_database(store).await?;
         // Read the store first, so that the next token is above every token that the store has seen
         // or lost.
-        let status = store.status().await?;
+        let status = admin.settled_status(store).await?;
         if status.is_restore_unfinished {
             return Err(StoreRefusal::RestoreUnfinished.into());
         }
@@ -172,15 +176,20 @@ impl Admin {
         let is_empty = status.highest_token == 0 && status.highest_prefix_floor == 0;
         let lacks_marks =
             status.cluster_id.is_empty() || is_empty && status.cluster_id != cluster_id;
-        let floor = if lacks_marks { next_token } else { first_token };
-        send_adopt(store, &status, cluster_id, floor).await?;
+        let was_bound = status.cluster_id == cluster_id;
+        if !was_bound {
+            admin.retire(admin.find_replaced(&status, None, replaces).await?).await?;
+        }
+        // Read again, because the replaced store may have accepted tokens until now.
+        let floor = if lacks_marks { admin.backup().await?.next_token } else { first_token };
+        send_adopt(store, &status, cluster_id, (floor, false)).await?;
         let refuses_holders = floor > first_token.max(status.floor);
         Ok(Adoption {
             cluster_id: cluster_id.to_owned(),
             floor: floor.max(status.floor),
             refuses_holders,
             was_restored: status.cluster_id.is_empty() && !is_empty,
-            was_bound: status.cluster_id == cluster_id,
+            was_bound,
         })
     }
 
@@ -330,11 +339,10 @@ async fn send_adopt(
     store: &StoreClient,
     status: &StoreStatus,
     cluster_id: &str,
-    floor: u64,
+    (floor, is_new_cluster): (u64, bool),
 ) -> Result<(), Error> {
     let (cluster_id, database_id) = (cluster_id.to_owned(), status.database_id);
-    let request =
-        pb::AdoptRequest { cluster_id, first_token: floor, database_id, is_new_cluster: true };
+    let request = pb::AdoptRequest { cluster_id, first_token: floor, database_id, is_new_cluster };
     call_any_store(store, request, |mut to, it| async move { to.adopt(it).await }).await.map(drop)
 }
 

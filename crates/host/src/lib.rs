@@ -51,7 +51,7 @@ pub use monitor::http::HTTP_THREAD;
 pub use monitor::scrape::{Histogram, Scrape, Timer};
 pub use monitor::{Daemon, DaemonKind, Monitor, MonitorError};
 pub use port::{CannotListen, Port, PortEnded, incoming, listen};
-pub use protection::{Protection, check_files};
+pub use protection::{Protection, check_access_file};
 pub use repeats::INCIDENT;
 pub use security::{PortSecurity, TlsSection};
 pub use stderr::{FlushOnDrop, say};

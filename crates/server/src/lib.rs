@@ -30,6 +30,7 @@ mod leadership;
 mod machine;
 mod metrics;
 mod pipeline;
+mod proofs;
 mod serve;
 mod shard_groups;
 mod start;

@@ -34,6 +34,7 @@ use crate::history::History;
 use crate::hub::Hub;
 use crate::leadership::Cluster;
 use crate::metrics::Recorder;
+use crate::proofs::Prover;
 use crate::waiting::WaitingRoom;
 
 /// The request message of a call that is not a [`LeaseCommand`], with the rules for that call.
@@ -96,6 +97,7 @@ pub(crate) struct Pipeline {
     pub(crate) disconnects: Disconnects,
     pub(crate) stopping: CancellationToken,
     pub(crate) protection: Protection,
+    pub(crate) prover: Prover,
     pub(crate) cluster: Subscriber<Cluster>,
     pub(crate) admission: Admission,
     pub(crate) timing: TimingSection,
@@ -203,7 +205,6 @@ impl Pipeline {
             waiting.for_each(|(at, claim)| on_claim(claim, at >= by_token));
             return Err(fault.into());
         }
-        let cluster_id = self.protection.grant_keys.as_ref().and_then(|_| self.node.cluster_id());
         let revision = outcome.last_revision;
         for (at, claim) in claims_in(&mut outcome.answer) {
             on_claim(claim, at >= by_token);
@@ -219,7 +220,7 @@ impl Pipeline {
                 claim.resource = ResourceName::new(HIDDEN_NAME)?;
                 claim.holder = Holder::new(HIDDEN_NAME)?;
             }
-            self.protection.prove(cluster_id.as_ref(), claim);
+            self.prover.prove(claim);
         }
         match outcome.answer {
             Answer::Refused(refusal @ Refusal::NotOwner { .. }) => {

@@ -29,6 +29,7 @@ use crate::leadership::{self, Cluster};
 use crate::machine::{Listeners, Machine};
 use crate::metrics::Recorder;
 use crate::pipeline::Pipeline;
+use crate::proofs::Prover;
 use crate::waiting::WaitingRoom;
 
 /// Maximum number of connections from other members. Each of up to 9 members needs three. One
@@ -62,8 +63,7 @@ pub(crate) async fn start(
     let connections_max = client_connections_max(config)?;
     let accepts_plain_text =
         config.tls.is_open(config.client_listen) || config.peer_tls.is_open(config.peer_listen);
-    let (access, keys) = (config.access.as_deref(), config.grant_keys.as_deref());
-    let protection = Protection::load(access, keys, accepts_plain_text)?;
+    let protection = Protection::load(config.access.as_deref(), accepts_plain_text)?;
     let options = PortOptions {
         connections_max,
         streams_per_connection_max: STREAMS_PER_CONNECTION.value,
@@ -241,6 +241,7 @@ fn pipeline(
         waiting_room,
         stopping: stopping.clone(),
         protection,
+        prover: Prover::new(node.clone()),
         cluster,
         disconnects: Disconnects::new(node.clone(), stopping.clone(), &config.limits),
         admission: Admission::new(node.clone(), stopping.clone(), &config.limits),

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use leasehold_fence::Floor;
 use leasehold_host::{
     BadConfig, ConfigError, ConfigSources, LogConfig, LogFormat, LogSection, MetricsSection,
-    MonitorConfig, PortSecurity, TlsSection, check_files, config_text, data_directory,
+    MonitorConfig, PortSecurity, TlsSection, check_access_file, config_text, data_directory,
     listen_address, load_config, parse_config, required,
 };
 use leasehold_limits::Limit;
@@ -60,8 +60,6 @@ pub struct Config {
     pub runtime_threads: usize,
     /// The access file. `None` disables access control.
     pub access: Option<PathBuf>,
-    /// The key file for verifying grant proofs. `None` disables the check.
-    pub grant_keys: Option<PathBuf>,
     /// TLS settings of the client port.
     pub tls: PortSecurity,
     /// The metrics port, and the resource groups in metrics.
@@ -85,7 +83,6 @@ impl Default for Config {
             verify_on_open: true,
             runtime_threads: 2,
             access: None,
-            grant_keys: None,
             tls: PortSecurity::default(),
             monitor: MonitorConfig::default(),
             log: LogConfig { format: LogFormat::Text, filter: String::from("info") },
@@ -118,6 +115,11 @@ impl Config {
         parse_config::<RawConfig, _>(text)
     }
 
+    pub(crate) fn marks_per_client_max(&self) -> usize {
+        let share = self.resources_max / 2;
+        Some(self.resources_per_client_max).filter(|it| *it > 0).map_or(share, |it| it.min(share))
+    }
+
     pub(crate) fn redb_options(&self) -> Options {
         Options {
             floor: self.floor,
@@ -146,7 +148,6 @@ struct RawConfig {
     verify_on_open: Option<bool>,
     runtime_threads: Option<usize>,
     access: Option<PathBuf>,
-    grant_keys: Option<PathBuf>,
     tls: TlsSection,
     monitored_prefixes: Vec<String>,
     metrics: MetricsSection,
@@ -210,7 +211,6 @@ impl From<&Config> for RawConfig {
             verify_on_open: Some(config.verify_on_open),
             runtime_threads: Some(config.runtime_threads),
             access: config.access.clone(),
-            grant_keys: config.grant_keys.clone(),
             tls: config.tls.section(config.listen),
             monitored_prefixes: config.monitor.prefixes.to_vec(),
             metrics: (&config.monitor).into(),
@@ -232,12 +232,11 @@ impl TryFrom<RawConfig> for Config {
         let listen =
             raw.listen.map_or(Ok(default.listen), |text| listen_address("listen", &text))?;
         let tls = raw.tls.checked(listen).map_err(|bad| bad.inside("tls"))?;
-        check_files(raw.access.as_deref(), raw.grant_keys.as_deref())?;
+        check_access_file(raw.access.as_deref())?;
         let engine = engine?;
         Ok(Self {
             listen,
             access: raw.access,
-            grant_keys: raw.grant_keys,
             monitor: raw.metrics.checked(raw.monitored_prefixes, &tls, &[listen])?,
             tls,
             floor: Floor::new(raw.floor),
@@ -328,7 +327,6 @@ mod tests {
             verify_on_open: false,
             runtime_threads: 1,
             access: None,
-            grant_keys: None,
             tls: PortSecurity::default(),
             monitor: MonitorConfig::default(),
             log: LogConfig { format: LogFormat::Json, filter: "debug".into() },
@@ -407,7 +405,7 @@ mod tests {
             format!("'{url}' = 1"),
             format!("postgres.url = '{url}'\npostgres.url = '{url}'"),
             format!("engine = 'postgres'\npostgres.url = '{url}?sslmode=sure'"),
-            format!("grant_keys = '{}'", "s3cret".repeat(10)),
+            format!("access = '{}'", "s3cret".repeat(10)),
             "postgres.password = 's3cret'".into(),
             "postgres.url = 'host=db password='s3cret''".into(),
             "tls = { certificate = '-----BEGIN s3cret/', key = '-----BEGIN s3cret/' }".into(),

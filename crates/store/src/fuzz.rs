@@ -15,7 +15,7 @@ use crate::engine::redb::storage::Storage;
 use crate::engine::redb::tables::read_record;
 use crate::engine::redb::verify::broken_invariants;
 use crate::fault::StorageFault;
-use crate::rules::{Entry, Page, Query, Request, WriteResult};
+use crate::rules::{Confirmation, Entry, Page, Query, Request, WriteResult};
 
 #[derive(Clone, Debug)]
 pub enum StoreRequest {
@@ -45,8 +45,12 @@ impl Store {
         let opened = open_backend(backend, &options, LastCommit::None);
         let mut storage = opened.map_err(|error| error.to_string())?;
         let cluster_id = ClusterId::new("home").expect("a valid id");
-        let adopt =
-            Request::Adopt { cluster_id, first_token: FencingToken::new(1).expect("not 0") };
+        let adopt = Request::Adopt {
+            cluster_id,
+            first_token: FencingToken::new(1).expect("not 0"),
+            counter_id: 1,
+            is_new_cluster: true,
+        };
         storage.apply([&adopt]).map(|_| Self(storage)).map_err(|fault| fault.to_string())
     }
 
@@ -93,7 +97,7 @@ impl Store {
 /// `None` for a read without a token, because it does not involve the writer.
 fn request(request: StoreRequest) -> Option<Request> {
     match request {
-        StoreRequest::Write(write) => Some(Request::Write(write)),
+        StoreRequest::Write(write) => Some(Request::Write(write, Confirmation::Unneeded)),
         StoreRequest::Raise(get) => Query::from(get).raise(),
     }
 }

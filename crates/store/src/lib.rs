@@ -1,14 +1,16 @@
 //! The fenced store: storage that refuses stale fencing tokens.
 //!
 //! For each resource the store durably keeps a high-water mark: the highest (token, sequence) that
-//! it has seen. It refuses older writes by the rule of [`leasehold_fence`]. It never asks the lease
-//! cluster, so it refuses old tokens even when the cluster is wrong, slow or down.
+//! it has seen. It refuses older writes by the rule of [`leasehold_fence`]. So it refuses old
+//! tokens even when the lease cluster is wrong, slow or down. It also refuses tokens that the
+//! cluster has not granted, and is unbound when the cluster shows that its database went back.
 //!
 //! The modules, from the outside in:
 //!
 //! * [`serve()`] runs the daemon with a [`Config`]. [`verify`] checks the files of a stopped store.
 //! * `grpc` is the transport. It only moves messages.
 //! * `pipeline` is the path of every request: authorize, check, admit, run, encode.
+//! * `witness` is the client of the lease cluster.
 //! * [`Store`] is an open engine, without a network.
 //! * `engine` is the interface of a database. `engine::redb` and `engine::postgres` implement it.
 //! * `rules` evaluates a request. It is a pure function of the request and the stored state.
@@ -17,7 +19,7 @@
 //! F2, stored bytes carry the token they were written under.
 //!
 //! Out of scope: replication (a store is one disk, and its durable high-water marks make a restart
-//! harmless), expiry of data, and any clock.
+//! harmless), and expiry of data.
 
 mod config;
 mod engine;
@@ -33,6 +35,7 @@ mod serve;
 mod store;
 #[cfg(test)]
 mod tests;
+mod witness;
 
 pub use config::{Config, EngineConfig};
 pub use engine::redb::open_error::OpenError;

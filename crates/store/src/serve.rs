@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt};
 use leasehold_api::pb::store::v1::store_service_server::SERVICE_NAME;
+use leasehold_client::ClientConfig;
 use leasehold_clock::MachineClock;
 use leasehold_host::{
     CannotListen, DaemonKind, Incoming, Monitor, MonitorError, Port, PortEnded, PortOptions,
@@ -25,7 +26,9 @@ use crate::engine::AnyError;
 use crate::engine::redb::open_error::OpenError;
 use crate::execution::Execution;
 use crate::grpc::{DataServer, add_services};
+use crate::pipeline::Pipeline;
 use crate::store::Store;
+use crate::witness::Witness;
 
 /// The store pings a connection that was idle for this long, and closes it if no reply comes within
 /// the same time.
@@ -70,19 +73,21 @@ impl ServeError {
 }
 
 /// Runs a store until `shutdown` completes or its disk fails. Logs `listening` with the address
-/// once clients can connect.
+/// once clients can connect. `cluster` has the endpoints of the lease cluster, and the store's
+/// credentials for it.
 ///
 /// On shutdown the store refuses new calls, completes in-flight calls, and closes the database.
 pub async fn serve(
     config: Config,
+    cluster: ClientConfig,
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), ServeError> {
-    Server::bind(config).await?.run(shutdown).await
+    Server::bind(config).await?.run(cluster, shutdown).await
 }
 
 fn protection_of(config: &Config) -> Result<Protection, LoadError> {
     let accepts_plain_text = config.tls.is_open(config.listen);
-    Protection::load(config.access.as_deref(), config.grant_keys.as_deref(), accepts_plain_text)
+    Protection::load(config.access.as_deref(), accepts_plain_text)
 }
 
 fn monitor_of(config: &Config) -> Arc<Monitor> {
@@ -143,13 +148,24 @@ impl Server {
     }
 
     /// Serves clients until `shutdown` completes or the disk fails: see [`serve()`].
-    pub async fn run(self, shutdown: impl Future<Output = ()> + Send) -> Result<(), ServeError> {
+    pub async fn run(
+        self,
+        cluster: ClientConfig,
+        shutdown: impl Future<Output = ()> + Send,
+    ) -> Result<(), ServeError> {
         let Self { store, address, incoming, protection, monitor } = self;
         info!(%address, "listening");
         if matches!(store.engine.probe(Source::NODE, false).await, Ok(None)) {
             warn!("{}, or `leasehold cluster init` for a new cluster", StoreRefusal::Unbound);
         }
-        let served = serve_port(&store, protection, monitor, incoming, shutdown.boxed()).await;
+        let drained = CancellationToken::new();
+        let (witness, task) = Witness::new(store.clone(), cluster, drained.clone());
+        let pipeline = Pipeline::new(store.clone(), witness, protection, monitor.clone());
+        let served = async {
+            let _stops_the_witness = drained.drop_guard();
+            serve_port(pipeline, monitor, incoming, shutdown.boxed()).await
+        };
+        let (served, ()) = tokio::join!(served, task.boxed());
         let health = store.health.check().map_err(ServeError::Disk);
         let closed = store.stop().await.map_err(ServeError::Close);
         health.and(served).and(closed).inspect(|()| info!("stopped"))
@@ -158,8 +174,7 @@ impl Server {
 
 /// This is not an `async fn`, because every calling crate would then recompile the whole service.
 fn serve_port<'a>(
-    store: &'a Store,
-    protection: Protection,
+    pipeline: Arc<Pipeline>,
     monitor: Arc<Monitor>,
     connections: Incoming,
     shutdown: BoxFuture<'a, ()>,
@@ -176,19 +191,19 @@ fn serve_port<'a>(
             keepalive_timeout: KEEPALIVE,
             message_bytes_max: STORE_MESSAGE_BYTES,
             members_only: false,
-            access: protection.rules.clone(),
+            access: pipeline.protection.rules.clone(),
         };
         monitor.watch_port(
             &connections,
             Some(STORE_CONNECTIONS.with(options.connections_max)),
             None,
         );
-        let routes = add_services(routes, store, protection, stopping, monitor.clone());
+        let routes = add_services(routes, pipeline.clone(), stopping);
         let mut port = Port::open("clients", routes, connections, options);
         tokio::select! {
             biased;
             ended = port.ended() => return Err(ended.into()),
-            why = store.failed() => warn!(why, "stopping: the disk failed"),
+            why = pipeline.store.failed() => warn!(why, "stopping: the disk failed"),
             () = shutdown => info!("stopping: finishing the open calls"),
             () = monitor.watch_thread("clients") => {}
         }

@@ -19,7 +19,7 @@ use crate::engine::redb::storage::Storage;
 use crate::engine::redb::verify::verify_directory;
 use crate::engine::{AnyError, Counters, Engine, Lookup, PostgresConfig, postgres};
 use crate::execution::Execution;
-use crate::rules::{Page, Query, Request, Restore, WriteResult};
+use crate::rules::{Confirmation, Page, Query, Request, Restore, WriteResult};
 
 /// A handle to an open store. Cheap to clone. The store closes when the last handle is dropped, but
 /// only [`Self::stop`] reports errors.
@@ -32,6 +32,8 @@ pub struct Store {
     configured: Option<ClusterId>,
     /// The `floor` setting.
     configured_floor: Floor,
+    /// How many high-water marks one client can create.
+    pub(crate) marks_per_client_max: usize,
 }
 
 /// Reads and checks the whole database of a stopped store: the checksum of every page, every row,
@@ -79,6 +81,7 @@ impl Store {
             execution,
             configured: config.cluster_id.clone(),
             configured_floor: config.floor,
+            marks_per_client_max: config.marks_per_client_max(),
         })
     }
 
@@ -95,12 +98,18 @@ impl Store {
             execution: Execution::Threads,
             configured: config.cluster_id.clone(),
             configured_floor: config.floor,
+            marks_per_client_max: config.marks_per_client_max(),
         })
     }
 
-    /// Binds the store to a cluster. It refuses all tokens below `floor` from now on.
+    /// Binds the store to a new cluster whose first token is `floor`.
     pub async fn adopt(&self, cluster_id: ClusterId, floor: FencingToken) -> Result<(), Problem> {
-        let request = Request::Adopt { cluster_id, first_token: floor };
+        let request = Request::Adopt {
+            cluster_id,
+            first_token: floor,
+            counter_id: floor.get(),
+            is_new_cluster: true,
+        };
         self.apply(Source::NODE, request).await.map(drop)
     }
 
@@ -132,9 +141,10 @@ impl Store {
         self.engine.apply(source, request).await
     }
 
-    /// Applies a write, and returns when it is durable. Dropping the future does not cancel it.
+    /// Applies a write without asking the cluster about its token, and returns when it is durable.
+    /// Dropping the future does not cancel it.
     pub async fn write(&self, write: CheckedWrite) -> Result<WriteResult, Problem> {
-        self.engine.apply(Source::NODE, Request::Write(write)).await
+        self.engine.apply(Source::NODE, Request::Write(write, Confirmation::Unneeded)).await
     }
 
     /// Reads one page of keys.

@@ -43,7 +43,7 @@ struct CheckArgs {
     /// The client: uri:..., dns:... or cn:... from its certificate, bearer:NAME, or anonymous
     #[arg(long = "as", value_name = "PRINCIPAL")]
     principal: String,
-    /// One of hold, inspect, read, write, force, backup, prune and admin
+    /// One of hold, inspect, read, write, force, backup, prune, store and admin
     #[arg(value_parser = permission)]
     permission: Permission,
     /// The resource, or a prefix that ends with "/" [default: all resources]
@@ -53,7 +53,9 @@ struct CheckArgs {
 
 fn permission(text: &str) -> Result<Permission, String> {
     let found = Permission::ALL.into_iter().find(|permission| permission.as_str() == text);
-    found.ok_or_else(|| "use hold, inspect, read, write, force, backup, prune or admin".to_owned())
+    found.ok_or_else(|| {
+        "use hold, inspect, read, write, force, backup, prune, store or admin".to_owned()
+    })
 }
 
 #[derive(Debug, Serialize)]
@@ -76,7 +78,9 @@ pub(crate) fn run(output: Format, args: &AccessArgs) -> Result<Exit, Failure> {
     let principal = Principal::new(principal)?;
     let scope = match resource.is_empty() || resource.ends_with('/') {
         // These permissions are server-wide, so the resource is ignored.
-        _ if matches!(permission, Permission::Admin | Permission::Backup) => Scope::Server,
+        _ if matches!(permission, Permission::Admin | Permission::Backup | Permission::Store) => {
+            Scope::Server
+        }
         _ if *permission == Permission::Prune => Scope::Prefix(resource),
         true => Scope::Prefix(resource),
         false => Scope::Resource(resource),

@@ -176,6 +176,12 @@ Examples:
         /// The member's name, address or id [default: the member with the longest log]
         member: Option<String>,
     },
+    /// Replace the key with which the nodes sign the proofs of grants
+    ///
+    /// Run this after a store's credentials or a lease's proof were stolen. Holders keep their
+    /// leases. Stores use the new key within a second, and ask the cluster about tokens with an
+    /// older proof. JSON: epoch
+    RotateProofKey,
     /// Change a setting of the cluster, or show all settings
     Set {
         /// The setting's key, as in the [cluster] section of the config
@@ -241,6 +247,17 @@ impl Show for GracePeriod {
 impl Show for Transfer {
     fn text(&self) -> String {
         format!("{} leads", self.leader)
+    }
+}
+
+#[derive(Debug, Serialize)]
+struct ProofKey {
+    epoch: u64,
+}
+
+impl Show for ProofKey {
+    fn text(&self) -> String {
+        format!("the nodes sign with the key of epoch {}", self.epoch)
     }
 }
 
@@ -330,6 +347,9 @@ pub(crate) async fn run(common: &Common, args: &ClusterArgs) -> Result<Exit, Fai
                 &format!("{} is already the leader", transfer.leader),
             );
             output.show(&transfer)?;
+        }
+        ClusterCommand::RotateProofKey => {
+            output.show(&ProofKey { epoch: common.cluster_admin()?.rotate_proof_key().await? })?;
         }
         ClusterCommand::Set { key, value } => {
             let admin = common.cluster_admin()?;

@@ -56,17 +56,21 @@ pub(crate) struct DaemonArgs {
 }
 
 impl DaemonArgs {
-    /// Reads the config. With `--check`, prints it and returns `None`. Otherwise sets up logging,
+    /// Reads the config.
+    pub(crate) fn load<C>(&self, load: Load<C>) -> Result<C, Failure> {
+        signals::block_reload_signals()?;
+        self.config.load(load)
+    }
+
+    /// With `--check`, prints the config and returns `None`. Otherwise sets up logging,
     /// and raises the limit of open files to the maximum that the system allows.
     pub(crate) fn prepare<C>(
         &self,
+        config: C,
         filter: Option<&str>,
-        load: Load<C>,
         to_toml: fn(&C) -> String,
         log: fn(&C) -> &LogConfig,
     ) -> Result<Option<C>, Failure> {
-        signals::block_reload_signals()?;
-        let config = self.config.load(load)?;
         if self.check {
             print_line(to_toml(&config).trim_end())?;
             say("leasehold: the config is valid");
@@ -80,7 +84,7 @@ impl DaemonArgs {
 }
 
 /// Rejects client flags such as `--ca`, which a user could mistake for securing the daemon. The
-/// matching environment variables are allowed, because a container sets them for its health check.
+/// matching environment variables are allowed, because a store needs them to ask its cluster.
 pub(crate) fn refuse_client_options(matches: &ArgMatches) -> Result<(), Failure> {
     for (id, option) in [
         ("ca", "--ca"),
@@ -92,7 +96,8 @@ pub(crate) fn refuse_client_options(matches: &ArgMatches) -> Result<(), Failure>
         if matches.value_source(id) == Some(ValueSource::CommandLine) {
             return Err(Failure::usage(format!(
                 "{option} is a client option, and would not protect this server; omit it, and use \
-                 the config: `tls.ca`, `access`, or a store's `cluster_id`"
+                 the config: `tls.ca`, `access`, or a store's `cluster_id`. A store takes its \
+                 credentials for the cluster from variables such as LEASEHOLD_CA"
             )));
         }
     }

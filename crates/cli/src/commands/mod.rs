@@ -205,7 +205,7 @@ pub(crate) fn run(Cli { common, command }: &Cli) -> Result<Exit, Failure> {
         Command::Actor(args) => actor::run(common, args).boxed_local(),
         // These commands set up their own logging and runtime, or need none.
         Command::Server(args) => return server::run(args, log),
-        Command::Store(args) => return store::run(args, log),
+        Command::Store(args) => return store::run(common, args, log),
         Command::Certs(args) => return certs::run(args),
         Command::Access(args) => return access::run(common.output, args),
         Command::VerifyBackup(args) => return verify_backup::run(common, args),

@@ -22,7 +22,8 @@ pub(crate) struct ServerArgs {
 }
 
 pub(crate) fn run(args: &ServerArgs, log: Option<&str>) -> Result<Exit, Failure> {
-    let Some(config) = args.daemon.prepare(log, Config::load, Config::to_toml, |it| &it.log)?
+    let Some(config) =
+        args.daemon.prepare(args.daemon.load(Config::load)?, log, Config::to_toml, |it| &it.log)?
     else {
         return Ok(Exit::Done);
     };

@@ -85,11 +85,12 @@ impl Cluster {
         let [ca, cert, key] = ["ca.pem", "client.pem", "client.key"].map(file);
         let tls = Tls { ca, cert, key, bearer_file: None };
         use_tls(&tls)?;
-        let nodes = layout.members.iter().map(|member| ("server", member.name.as_str()));
-        let daemons = nodes.chain([("store", "store")]);
-        let daemons = daemons.map(|(command, name)| start_daemon(&directory, command, name));
-        let daemons = daemons.collect::<io::Result<_>>()?;
+        let daemons = Vec::new();
         let mut cluster = Self { directory, tls, layout, daemons, _ports: ports, _lock, temporary };
+        let nodes = cluster.layout.members.iter().map(|member| ("server", member.name.as_str()));
+        let daemons = nodes.chain([("store", "store")]);
+        let daemons = daemons.map(|(command, name)| cluster.start_daemon(command, name));
+        cluster.daemons = daemons.collect::<io::Result<_>>()?;
         cluster.wait_until_ready(init).await?;
         cluster.write_pids()?;
         Ok(cluster)
@@ -150,7 +151,7 @@ impl Cluster {
 
     /// Restarts a node that has exited.
     pub(crate) fn start_node(&mut self, name: &str) -> Result<(), Failure> {
-        *self.daemon(name)? = start_daemon(&self.directory, "server", name)?;
+        *self.daemon(name)? = self.start_daemon("server", name)?;
         self.write_pids()
     }
 
@@ -222,6 +223,30 @@ impl Cluster {
         }
     }
 
+    /// Starts `leasehold COMMAND` with the config `NAME.toml`. Its output goes to `NAME.log`.
+    fn start_daemon(&self, command: &str, name: &str) -> io::Result<Child> {
+        let directory = &self.directory;
+        let log = File::options()
+            .create(true)
+            .append(true)
+            .open(directory.join(format!("{name}.log")))?;
+        let (stdout, config) = (log.try_clone()?, config_file(directory, name));
+        Child::start(name, |daemon| {
+            daemon.args([command, "--config"]).arg(config).arg("--stop-with-stdin");
+            // Remove inherited Leasehold variables, because they are meant for another server and could
+            // point to its data directory.
+            let names = std::env::vars_os().map(|(name, _)| name);
+            for name in names.filter(|name| leasehold_host::is_leasehold_variable(name)) {
+                daemon.env_remove(name);
+            }
+            let Tls { ca, cert, key, .. } = &self.tls;
+            let files = [("LEASEHOLD_CA", ca), ("LEASEHOLD_CERT", cert), ("LEASEHOLD_KEY", key)];
+            daemon.envs(files.into_iter().filter_map(|(name, file)| Some((name, file.as_ref()?))));
+            daemon.env("LEASEHOLD_ENDPOINTS", self.endpoints().join(","));
+            daemon.stdout(stdout).stderr(log)
+        })
+    }
+
     fn log_tail(&self, name: &str) -> String {
         let file = self.directory.join(format!("{name}.log"));
         let text = fs::read_to_string(&file).unwrap_or_default();
@@ -240,23 +265,6 @@ pub(crate) async fn poll<T>(timeout: Duration, probe: impl AsyncFn() -> Option<T
             seen => return seen,
         }
     }
-}
-
-/// Starts `leasehold COMMAND` with the config `NAME.toml`. Its output goes to `NAME.log`.
-fn start_daemon(directory: &Path, command: &str, name: &str) -> io::Result<Child> {
-    let log =
-        File::options().create(true).append(true).open(directory.join(format!("{name}.log")))?;
-    let (stdout, config) = (log.try_clone()?, config_file(directory, name));
-    Child::start(name, |daemon| {
-        daemon.args([command, "--config"]).arg(config).arg("--stop-with-stdin");
-        // Remove inherited Leasehold variables, because they are meant for another server and could
-        // point to its data directory.
-        let names = std::env::vars_os().map(|(name, _)| name);
-        for name in names.filter(|name| leasehold_host::is_leasehold_variable(name)) {
-            daemon.env_remove(name);
-        }
-        daemon.stdout(stdout).stderr(log)
-    })
 }
 
 /// Creates the directory if it does not exist, and locks it.

@@ -53,7 +53,7 @@ pub enum DaemonKind {
 /// second or two, even if the disk or the database hangs.
 #[tonic::async_trait]
 pub trait Daemon: Send + Sync {
-    /// The daemon's access rules and grant keys.
+    /// The daemon's access rules.
     fn protection(&self) -> &Protection;
 
     /// The fsync latencies.
@@ -324,9 +324,7 @@ impl Monitor {
         let mut files: Vec<_> =
             ports.iter().filter_map(|(port, ..)| Some(port.tls.as_ref()?.file_status())).collect();
         if let Some(daemon) = self.daemon() {
-            let Protection { rules, grant_keys, .. } = daemon.protection();
-            files.extend(rules.iter().map(Reloadable::status));
-            files.extend(grant_keys.iter().map(Reloadable::status));
+            files.extend(daemon.protection().rules.iter().map(Reloadable::status));
         }
         files.sort_by_key(|(file, error)| (file.clone(), error.is_none()));
         files.dedup_by_key(|(file, _)| file.clone());

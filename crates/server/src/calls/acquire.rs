@@ -64,7 +64,7 @@ async fn acquire_and_wait(
         guard.waiter = None;
         (claim, revision) = grant?;
         context.call.protect_connection();
-        pipeline.protection.prove(pipeline.node.cluster_id().as_ref(), &mut claim);
+        pipeline.prover.prove(&mut claim);
     }
     Ok(pb::AcquireResponse {
         lease: Some(lease_from_answer(&claim).ok_or_else(|| unexpected(&claim))?),

@@ -6,6 +6,8 @@ pub(crate) mod acquire;
 pub(crate) mod admin;
 mod commands;
 mod diagnostics;
+mod interventions;
 mod reads;
 mod status;
 pub(crate) mod watch;
+mod witness;

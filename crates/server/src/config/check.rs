@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use leasehold_core::Settings;
 use leasehold_host::{
-    advertised_address, check_files, data_directory, host_name, listen_address, required,
+    advertised_address, check_access_file, data_directory, host_name, listen_address, required,
 };
 use leasehold_raft::{SnapshotPolicy, Timing};
 use leasehold_types::{BadField, LeaseTtl, LockDelay, Name, within};
@@ -32,7 +32,7 @@ impl TryFrom<RawConfig> for Config {
         }
         raw.timing.check()?;
         raw.limits.check().map_err(|bad| bad.inside("limits"))?;
-        check_files(raw.access.as_deref(), raw.grant_keys.as_deref())?;
+        check_access_file(raw.access.as_deref())?;
         let advertise_client_address = raw.advertise_client_address.as_deref();
         let tls = raw.tls.checked(client_listen).map_err(|bad| bad.inside("tls"))?;
         Ok(Self {
@@ -50,7 +50,6 @@ impl TryFrom<RawConfig> for Config {
                 peer_listen,
             )?,
             access: raw.access,
-            grant_keys: raw.grant_keys,
             monitor: raw.metrics.checked(
                 raw.monitored_prefixes,
                 &tls,

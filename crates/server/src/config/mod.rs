@@ -51,8 +51,6 @@ pub struct Config {
     pub runtime_threads: usize,
     /// The access file. `None` disables access control.
     pub access: Option<PathBuf>,
-    /// The key file for signing grant proofs. `None` disables proofs.
-    pub grant_keys: Option<PathBuf>,
     /// TLS settings of the client port.
     pub tls: PortSecurity,
     /// TLS settings of the peer port and of outgoing peer connections.

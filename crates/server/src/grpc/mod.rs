@@ -9,6 +9,7 @@ use leasehold_api::pb::admin::v1::admin_service_server::{AdminService, AdminServ
 use leasehold_api::pb::admin::v1::diagnostics_service_server::{
     DiagnosticsService, DiagnosticsServiceServer,
 };
+use leasehold_api::pb::admin::v1::witness_service_server::{WitnessService, WitnessServiceServer};
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::cluster_service_server::{ClusterService, ClusterServiceServer};
 use leasehold_api::pb::lease::v1::lease_service_server::{LeaseService, LeaseServiceServer};
@@ -27,6 +28,7 @@ pub(crate) fn with_services(routes: Routes, pipeline: Arc<Pipeline>) -> Routes {
         .add_service(LeaseServiceServer::new(grpc.clone()).max_decoding_message_size(max))
         .add_service(ClusterServiceServer::new(grpc.clone()).max_decoding_message_size(max))
         .add_service(DiagnosticsServiceServer::new(grpc.clone()).max_decoding_message_size(max))
+        .add_service(WitnessServiceServer::new(grpc.clone()).max_decoding_message_size(max))
         .add_service(AdminServiceServer::new(grpc).max_decoding_message_size(max))
 }
 
@@ -109,6 +111,18 @@ routes! {
         transfer_leader: admin::TransferLeaderRequest,
         revoke: admin::RevokeRequest,
         force_release: admin::ForceReleaseRequest,
+    }
+}
+
+routes! {
+    WitnessService {
+        poll: admin::PollRequest,
+        list_tokens: admin::ListTokensRequest,
+        confirm_tokens: admin::ConfirmTokensRequest,
+        report_refusals: admin::ReportRefusalsRequest,
+        swap_counter: admin::SwapCounterRequest,
+        list_counters: admin::ListCountersRequest,
+        rotate_proof_key: admin::RotateProofKeyRequest,
     }
 }
 

@@ -37,6 +37,8 @@ pub(super) struct Group<B> {
     /// `values`, the engine must lower the stored values' tokens to match. A value's token must
     /// never exceed its resource's mark.
     pub(super) resets: Vec<(String, u64)>,
+    /// Whether a request has asked the engine to skip revisions.
+    pub(super) skips_revisions: bool,
     /// The number of accepted writes.
     pub(super) writes: u64,
     /// Total size of the values that the database will write, in bytes.
@@ -69,7 +71,18 @@ impl<B: Base> Group<B> {
     pub(super) fn new(base: B, metadata: Metadata, resources_max: usize) -> Self {
         let (before, records, values, resets) =
             (metadata.clone(), BTreeMap::new(), BTreeMap::new(), Vec::new());
-        Self { base, before, metadata, records, values, resets, writes: 0, bytes: 0, resources_max }
+        Self {
+            base,
+            before,
+            metadata,
+            records,
+            values,
+            resets,
+            skips_revisions: false,
+            writes: 0,
+            bytes: 0,
+            resources_max,
+        }
     }
 
     /// Evaluates a request without applying it, so that the engine can still skip it.
@@ -106,7 +119,8 @@ impl<B: Base> Group<B> {
 
     /// Applies the effect that [`Self::decide`] has just returned for this request.
     pub(super) fn apply(&mut self, request: &Request, effect: Effect<'_>) -> Outcome {
-        let Effect { outcome, metadata, record, values } = effect;
+        let Effect { outcome, metadata, record, values, skips_revisions } = effect;
+        self.skips_revisions |= skips_revisions;
         self.metadata = metadata;
         if let Some(record) = record {
             self.records.insert(request.resource().to_owned(), record);

@@ -5,6 +5,7 @@
 //! Meanwhile new requests accumulate, so a busier store shares each fsync among more requests. The
 //! writer never waits for a group to fill.
 
+pub(crate) mod activity;
 mod group;
 pub(crate) mod health;
 pub(crate) mod postgres;
@@ -19,15 +20,17 @@ use futures_util::stream::BoxStream;
 use leasehold_api::Problem;
 use leasehold_fence::Floor;
 use leasehold_limits::Limit;
-use leasehold_types::{ClusterId, Fault, Source};
+use leasehold_types::{ClusterId, Fault, FencingToken, Source};
 
-use crate::rules::{BackupEntry, Page, Query, Request, RestoreProgress, WriteResult};
+use crate::rules::{
+    BackupEntry, Counter, Metadata, Page, Query, Request, RestoreProgress, WriteResult,
+};
+use activity::Activity;
 use queue::{PendingOutcome, StreamState};
 
 /// The error message when a backup or verification is requested for data in PostgreSQL.
 pub(crate) const USE_DATABASE_TOOLS: &str = "the data of this store is in PostgreSQL: use the \
-    tools of that database, such as pg_dump; after a restore, block all clients until \
-    `leasehold data adopt` has run";
+    tools of that database, such as pg_dump";
 
 pub(crate) type AnyError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -65,6 +68,18 @@ pub(crate) trait Engine: Debug + Send + Sync {
     /// Checks that the database is readable or, with `for_writes`, writable. Returns the cluster
     /// that the store is bound to. Changes nothing.
     async fn probe(&self, source: Source, for_writes: bool) -> Result<Option<ClusterId>, Problem>;
+
+    /// The metadata, as the next write would see it.
+    async fn observe(&self) -> Result<Metadata, Problem>;
+
+    fn activity(&self) -> &Activity;
+
+    /// The first resource after `after` that has no data, and whose mark is below `floor`.
+    async fn next_unused_mark(
+        &self,
+        after: String,
+        floor: FencingToken,
+    ) -> Result<Option<String>, Fault>;
 
     /// The main limits, and how much of each is in use.
     async fn limits(&self) -> Vec<(Limit, usize)>;
@@ -119,6 +134,7 @@ pub struct Counters {
     /// Commits since the store was created.
     pub(crate) commits: u64,
     pub(crate) restore: RestoreProgress,
+    pub(crate) counter: Counter,
 }
 
 /// The `[postgres]` section of the config. Every build can parse it.

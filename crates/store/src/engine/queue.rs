@@ -81,6 +81,13 @@ impl Job {
 pub(crate) struct PendingOutcome(oneshot::Receiver<Result<WriteResult, Problem>>);
 
 impl PendingOutcome {
+    /// An outcome that is already known.
+    pub(crate) fn ready(outcome: Result<WriteResult, Problem>) -> Self {
+        let (reply, pending) = oneshot::channel();
+        reply.send(outcome).expect("the receiver is alive");
+        Self(pending)
+    }
+
     pub(crate) async fn outcome(self) -> Result<WriteResult, Problem> {
         let why = "the writer stopped before it responded";
         self.0.await.unwrap_or_else(|_| Err(Fault::OutcomeUnknown { why: why.into() }.into()))
@@ -99,6 +106,12 @@ pub(crate) struct StreamState {
     answered: Notify,
     /// Whether a write has failed.
     is_broken: AtomicBool,
+}
+
+/// The fault for the writes of a stream after one of them has failed.
+pub(crate) fn broken_stream() -> Fault {
+    let why = String::from("an earlier write of this stream failed; open a new stream");
+    Fault::DatabaseUnavailable { why }
 }
 
 /// Counts as an unanswered write of its stream until it is dropped.
@@ -284,8 +297,7 @@ impl Receiver {
             if !job.stream.as_ref().is_some_and(|it| it.stream.is_broken.load(Ordering::Relaxed)) {
                 return Some(job);
             }
-            let why = String::from("an earlier write of this stream failed; open a new stream");
-            job.fail(Fault::DatabaseUnavailable { why });
+            job.fail(broken_stream());
         }
     }
 

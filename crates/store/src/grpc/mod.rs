@@ -11,7 +11,7 @@ use leasehold_api::pb::admin::v1::diagnostics_service_server::{
     DiagnosticsService, DiagnosticsServiceServer,
 };
 use leasehold_api::pb::store::v1 as pb;
-use leasehold_clock::Clock;
+use leasehold_client::ClientConfig;
 use leasehold_host::{DaemonKind, Monitor, Prefixes, Protection, Routes};
 use leasehold_limits::table::STORE_MESSAGE_BYTES;
 use pb::store_admin_service_server::{StoreAdminService, StoreAdminServiceServer};
@@ -24,6 +24,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::engine::USE_DATABASE_TOOLS;
 use crate::pipeline::{Call, Pipeline};
 use crate::store::Store;
+use crate::witness::Witness;
 
 /// How long a client may take to read one part of a backup. Until then, the store keeps its
 /// snapshot, if it has the disk space. The limit is long, because the store sees no progress
@@ -33,20 +34,22 @@ const UNREAD_MAX: Duration = Duration::from_secs(3_600);
 pub(crate) type DataServer = StoreServiceServer<Service>;
 type Reply<T> = Result<Response<T>, Status>;
 
-/// The services of an open store, for a simulator with its own transport.
-pub fn store_service(store: &Store, protection: Protection, clock: Arc<dyn Clock>) -> Routes {
-    let monitor = Monitor::new(DaemonKind::Store, Prefixes::default(), clock);
-    add_services(Routes::default(), store, protection, CancellationToken::new(), monitor)
+/// The services of an open store, for a simulator with its own transport. The store's tasks run on
+/// the runtime of `cluster`.
+pub fn store_service(store: &Store, cluster: ClientConfig, protection: Protection) -> Routes {
+    let monitor = Monitor::new(DaemonKind::Store, Prefixes::default(), cluster.clock.clone());
+    let (runtime, never) = (cluster.runtime.clone(), CancellationToken::new());
+    let (witness, task) = Witness::new(store.clone(), cluster, never.clone());
+    runtime.spawn(Box::pin(task));
+    let pipeline = Pipeline::new(store.clone(), witness, protection, monitor);
+    add_services(Routes::default(), pipeline, never)
 }
 
 pub(crate) fn add_services(
     routes: Routes,
-    store: &Store,
-    protection: Protection,
+    pipeline: Arc<Pipeline>,
     stopping: CancellationToken,
-    monitor: Arc<Monitor>,
 ) -> Routes {
-    let pipeline = Pipeline::new(store.clone(), protection, monitor);
     let service = Service { pipeline, stopping };
     let data = DataServer::new(service.clone());
     let data = data.max_decoding_message_size(STORE_MESSAGE_BYTES.value);

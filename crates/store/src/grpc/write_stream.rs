@@ -4,6 +4,7 @@
 //! call ends. It reads writes only while HTTP/2 polls for responses. So if the client does not read
 //! its responses, flow control stops the client: see [`leasehold_host::STREAM_WINDOW_BYTES`].
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, FutureExt, poll_immediate};
@@ -13,13 +14,14 @@ use leasehold_api::pb::store::v1 as pb;
 use leasehold_api::pb::store::v1::write_stream_response::Result as Answer;
 use leasehold_api::{Failure, Problem};
 use leasehold_host::{Context, HeldBytes, STREAM_BYTES};
-use leasehold_types::{BadField, Fault};
+use leasehold_types::{BadField, Fault, ResourceName};
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status, Streaming};
 
-use crate::engine::queue::{PendingOutcome, StreamState};
-use crate::pipeline::{Pipeline, RequestInfo};
-use crate::rules;
+use crate::engine::queue::{PendingOutcome, StreamState, broken_stream};
+use crate::pipeline::{FencedWrite, Pipeline, RequestInfo};
+use crate::rules::Confirmation;
+use crate::witness::{Testimony, database_changed};
 
 /// Limit on the writes of one stream that were read but not yet answered.
 const IN_FLIGHT_MAX: usize = 256;
@@ -31,12 +33,18 @@ const DECODED_BYTES_MAX: usize = 96 << 10;
 
 pub(super) type Answers = BoxStream<'static, Result<pb::WriteStreamResponse, Status>>;
 /// The number of an attempt, and its write, which was either queued or refused.
-type Attempt = (u64, RequestInfo, Result<PendingOutcome, Box<Problem>>, HeldBytes);
+type Attempt = (u64, RequestInfo, Result<Queued, Box<Problem>>, HeldBytes);
+/// A write in the engine's queue, with its resource and the testimony about its token.
+type Queued = (PendingOutcome, ResourceName, Testimony);
 
 struct Reader {
     shared: Arc<(Arc<Pipeline>, Context)>,
     requests: Streaming<pb::WriteStreamRequest>,
     state: Arc<StreamState>,
+    /// The run of the database in which the stream's tokens were confirmed.
+    run: Option<u64>,
+    /// Whether a write has failed that a later one could overtake.
+    is_broken: bool,
     end: BoxFuture<'static, Problem>,
 }
 
@@ -52,12 +60,24 @@ pub(super) fn serve(
     context.call.add_overhead(STREAM_BYTES)?;
     let (end, requests) = (end(context.clone(), stopping).boxed(), request.into_inner());
     let shared = Arc::new((pipeline.clone(), context));
-    let reader = Reader { shared: shared.clone(), requests, state: Arc::default(), end };
+    let reader = Reader {
+        shared: shared.clone(),
+        requests,
+        state: Arc::default(),
+        run: None,
+        is_broken: false,
+        end,
+    };
     let answers = try_unfold(Box::new(reader), Reader::next).map(move |attempt| {
         let shared = shared.clone();
         async move {
             let (attempt, ticket, write, held) = attempt?;
-            let outcome = async { write.map_err(|problem| *problem)?.outcome().await }.await;
+            let outcome = async {
+                let (pending, resource, testimony) = write.map_err(|problem| *problem)?;
+                let explain = |it| shared.0.explain(&shared.1, &resource, testimony, it);
+                pending.outcome().await.map_err(explain)
+            };
+            let outcome = outcome.await;
             let outcome = shared.0.finish::<pb::WriteRequest>(&shared.1, ticket, None, outcome);
             Ok((attempt, outcome.map_err(Box::new), held))
         }
@@ -93,19 +113,17 @@ impl Reader {
             request = self.requests.message() => request?,
         };
         let Some(pb::WriteStreamRequest { attempt, write }) = request else { return Ok(None) };
-        let (pipeline, context) = &*self.shared;
         let (held, ticket) =
-            (context.call.hold(BYTES_PER_RESPONSE)?, RequestInfo::of(write.as_ref()));
+            (self.shared.1.call.hold(BYTES_PER_RESPONSE)?, RequestInfo::of(write.as_ref()));
         let pending = match self.prepare(write) {
             Err(problem) => Err(problem),
             Ok(write) => {
-                let bytes = write.bytes().min(DECODED_BYTES_MAX);
-                let mut queued =
-                    pipeline.store.engine.enqueue(context.source(), write, &self.state);
+                let (bytes, shared) = (write.bytes().min(DECODED_BYTES_MAX), self.shared.clone());
+                let mut queued = pin!(self.enqueue(write));
                 match poll_immediate(&mut queued).await {
                     Some(pending) => pending,
                     None => {
-                        let _until_the_queue_counts_it = context.call.hold(bytes)?;
+                        let _until_the_queue_counts_it = shared.1.call.hold(bytes)?;
                         queued.await
                     }
                 }
@@ -114,7 +132,32 @@ impl Reader {
         Ok(Some(((attempt, ticket, pending.map_err(Box::new), held), self)))
     }
 
-    fn prepare(&self, write: Option<pb::WriteRequest>) -> Result<rules::Request, Problem> {
+    /// Has the token confirmed, and queues the write. The stream reads no other write meanwhile, so
+    /// that its writes keep their order.
+    async fn enqueue(&mut self, write: FencedWrite) -> Result<Queued, Problem> {
+        if self.is_broken {
+            return Err(broken_stream().into());
+        }
+        let (pipeline, context) = &*self.shared;
+        let (request, resource, testimony) = write.with_testimony(pipeline, context).await;
+        // The engine refuses the queued writes of an earlier run.
+        if let Testimony::Real { run } = testimony
+            && *self.run.get_or_insert(run) != run
+        {
+            self.is_broken = true;
+            return Err(database_changed().into());
+        }
+        let mut pending =
+            pipeline.store.engine.enqueue(context.source(), request, &self.state).await?;
+        if let Testimony::Unavailable { .. } = testimony {
+            let outcome = pending.outcome().await;
+            self.is_broken = outcome.as_ref().err().and_then(Confirmation::token_without).is_some();
+            pending = PendingOutcome::ready(outcome);
+        }
+        Ok((pending, resource, testimony))
+    }
+
+    fn prepare(&self, write: Option<pb::WriteRequest>) -> Result<FencedWrite, Problem> {
         let (pipeline, context) = &*self.shared;
         let write = write.ok_or_else(|| BadField::new("write", "a missing field", "a write"))?;
         pipeline.prepare(context, write).map_err(|problem| match problem {

@@ -4,15 +4,17 @@ use std::sync::atomic::Ordering;
 
 use futures_util::stream::{self, BoxStream, StreamExt};
 use leasehold_access::rpcs::{self, Rpc};
+use leasehold_access::{Permission, Scope};
 use leasehold_api::Problem;
 use leasehold_api::pb::store::v1 as pb;
 use leasehold_fence::{Floor, Mark};
-use leasehold_host::{AuditGuard, Context, Protection};
+use leasehold_host::{AuditGuard, Context};
 use leasehold_types::{
     AccessRefusal, BadField, CheckedMutation, CheckedStoreGet, CheckedStoreList, CheckedWrite,
-    ClusterId, FencingToken, MutationKind, ResourceName, check_prune_prefix, within,
+    ClusterId, FencingToken, GrantProof, MutationKind, ResourceName, check_prune_prefix, within,
 };
 
+use super::fenced::{Fenced, FencedWrite};
 use super::{Answer, Call, Operation, Pipeline};
 use crate::engine::{Backup, Counters};
 use crate::rules::{
@@ -25,11 +27,11 @@ const REVISION_MAX: u64 = 1 << 62;
 
 impl Call for pb::WriteRequest {
     const RPC: Rpc = rpcs::STORE_WRITE;
-    type Operation = Request;
+    type Operation = FencedWrite;
     type Response = pb::WriteResponse;
 
-    fn authorize(&self, context: &Context, protection: &Protection) -> Result<(), AccessRefusal> {
-        protection.check_write(context, self)
+    fn authorize(&self, context: &Context) -> Result<(), AccessRefusal> {
+        context.authorize(&Self::RPC, &self.resource)
     }
 
     fn fenced_resource(&self) -> Option<&str> {
@@ -44,7 +46,8 @@ impl Call for pb::WriteRequest {
         Some(&mut self.cluster_id)
     }
 
-    fn check(self) -> Result<Request, BadField> {
+    fn check(self) -> Result<FencedWrite, BadField> {
+        let proof = GrantProof::from_optional(&self.proof)?;
         let mut write = CheckedWrite::try_from(self)?;
         for mutation in &mut write.mutations {
             // Copied, because a slice would keep its whole message in memory, with any padding.
@@ -52,7 +55,7 @@ impl Call for pb::WriteRequest {
                 *value = value.to_vec().into();
             }
         }
-        Ok(Request::Write(write))
+        Ok(Fenced { operation: write, proof })
     }
 
     fn encode(WriteResult { mark, revision }: WriteResult, context: &Context) -> Self::Response {
@@ -63,12 +66,11 @@ impl Call for pb::WriteRequest {
 
 impl Call for pb::GetRequest {
     const RPC: Rpc = rpcs::STORE_GET;
-    type Operation = Query;
+    type Operation = Fenced<Query>;
     type Response = pb::GetResponse;
 
-    fn authorize(&self, context: &Context, protection: &Protection) -> Result<(), AccessRefusal> {
-        let (of, by) = ((&*self.cluster_id, &*self.resource), (self.token, &*self.proof));
-        protection.check_read(context, &rpcs::STORE_GET, of, by)
+    fn authorize(&self, context: &Context) -> Result<(), AccessRefusal> {
+        authorize_read(context, &Self::RPC, &self.resource, self.token)
     }
 
     fn fenced_resource(&self) -> Option<&str> {
@@ -83,8 +85,9 @@ impl Call for pb::GetRequest {
         Some(&mut self.cluster_id)
     }
 
-    fn check(self) -> Result<Query, BadField> {
-        CheckedStoreGet::try_from(self).map(Query::from)
+    fn check(self) -> Result<Fenced<Query>, BadField> {
+        let proof = GrantProof::from_optional(&self.proof)?;
+        Ok(Fenced { operation: CheckedStoreGet::try_from(self)?.into(), proof })
     }
 
     fn encode(mut page: Answer<Self>, _: &Context) -> Self::Response {
@@ -95,12 +98,11 @@ impl Call for pb::GetRequest {
 
 impl Call for pb::ListRequest {
     const RPC: Rpc = rpcs::STORE_LIST;
-    type Operation = Query;
+    type Operation = Fenced<Query>;
     type Response = pb::ListResponse;
 
-    fn authorize(&self, context: &Context, protection: &Protection) -> Result<(), AccessRefusal> {
-        let (of, by) = ((&*self.cluster_id, &*self.resource), (self.token, &*self.proof));
-        protection.check_read(context, &rpcs::STORE_LIST, of, by)
+    fn authorize(&self, context: &Context) -> Result<(), AccessRefusal> {
+        authorize_read(context, &Self::RPC, &self.resource, self.token)
     }
 
     fn fenced_resource(&self) -> Option<&str> {
@@ -115,8 +117,9 @@ impl Call for pb::ListRequest {
         Some(&mut self.cluster_id)
     }
 
-    fn check(self) -> Result<Query, BadField> {
-        CheckedStoreList::try_from(self).map(Query::from)
+    fn check(self) -> Result<Fenced<Query>, BadField> {
+        let proof = GrantProof::from_optional(&self.proof)?;
+        Ok(Fenced { operation: CheckedStoreList::try_from(self)?.into(), proof })
     }
 
     fn encode(page: Answer<Self>, _: &Context) -> Self::Response {
@@ -142,7 +145,14 @@ impl Call for pb::AdoptRequest {
 
     fn check(self) -> Result<Request, BadField> {
         let cluster_id = ClusterId::new(&self.cluster_id)?;
-        Ok(Request::Adopt { cluster_id, first_token: FencingToken::from_wire(self.first_token)? })
+        let first_token = FencingToken::from_wire(self.first_token)?;
+        // `run` draws the id of the counter.
+        Ok(Request::Adopt {
+            cluster_id,
+            first_token,
+            counter_id: 0,
+            is_new_cluster: self.is_new_cluster,
+        })
     }
 
     fn encode(_: WriteResult, _: &Context) -> Self::Response {
@@ -202,7 +212,7 @@ impl Call for pb::PruneRequest {
     type Operation = Prune;
     type Response = pb::PruneResponse;
 
-    fn authorize(&self, context: &Context, _: &Protection) -> Result<(), AccessRefusal> {
+    fn authorize(&self, context: &Context) -> Result<(), AccessRefusal> {
         context.authorize(&Self::RPC, &self.prefix)
     }
 
@@ -350,6 +360,17 @@ impl Call for pb::RestoreRequest {
     }
 }
 
+/// A read with a token raises the high-water mark, so it also needs the permission to write.
+fn authorize_read(
+    context: &Context,
+    rpc: &Rpc,
+    resource: &str,
+    token: Option<u64>,
+) -> Result<(), AccessRefusal> {
+    context.authorize(rpc, resource)?;
+    token.map_or(Ok(()), |_| context.require(Permission::Write, Scope::Resource(resource)))
+}
+
 fn check_backup_entry(raw: pb::BackupEntry) -> Result<BackupEntry, BadField> {
     let pb::BackupEntry { resource, creator, entry } = raw;
     let pb::Entry { key, value, version, token } = entry.unwrap_or_default();
@@ -378,6 +399,8 @@ fn encode_counters(counters: Counters) -> pb::StatusResponse {
         highest_token: counters.highest_token,
         mark_resets: counters.mark_resets,
         database_id: counters.store_id,
+        counter_id: counters.counter.id,
+        counter_count: counters.counter.count,
         restore_id: counters.restore.id,
         is_restore_unfinished: counters.restore.is_unfinished(),
         ..Default::default()

@@ -176,7 +176,16 @@ impl Operation for pb::DiagnoseRequest {
             Ok(false) => StoreRefusal::Unbound.to_string(),
             Err(why) => why,
         };
-        Ok(pb::DiagnoseResponse { unready, ..pipeline.monitor.diagnose(context).await })
+        let witness = &pipeline.witness;
+        let cluster_error =
+            if unready.is_empty() { witness.cluster_error().await } else { String::new() };
+        let has_cluster_gone_back = witness.has_cluster_gone_back();
+        Ok(pb::DiagnoseResponse {
+            unready,
+            cluster_error,
+            has_cluster_gone_back,
+            ..pipeline.monitor.diagnose(context).await
+        })
     }
 }
 
@@ -209,7 +218,7 @@ impl Call for pb::HistoryRequest {
     type Response = pb::HistoryResponse;
 
     /// A request for the history of one resource needs permission only for that resource.
-    fn authorize(&self, context: &Context, _: &Protection) -> Result<(), AccessRefusal> {
+    fn authorize(&self, context: &Context) -> Result<(), AccessRefusal> {
         context.authorize(if self.exact { &rpcs::GET } else { &Self::RPC }, &self.prefix)
     }
 

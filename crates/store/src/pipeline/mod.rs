@@ -1,8 +1,8 @@
 //! The path of every request, whatever its transport:
 //!
 //! ```text
-//! Context -> authorize -> check fields -> admit -> engine -> audit, count, encode
-//!            \------- prepare -------/    \--- run ----/     \----- finish -----/
+//! Context -> authorize -> check fields -> witness -> admit -> engine -> audit, count, encode
+//!            \------- prepare -------/    \--------- run ---------/     \----- finish -----/
 //! ```
 //!
 //! [`Pipeline::prepare`] and [`Pipeline::finish`] are synchronous, so neither can wait for the
@@ -10,6 +10,7 @@
 
 mod calls;
 mod diagnostics;
+mod fenced;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -28,11 +29,13 @@ use parking_lot::Mutex;
 
 use crate::execution::Execution;
 use crate::rules::{
-    LowerFloor, Page, Prune, PruneResult, Query, Request, Reset, Restore, RestoreStep, WriteResult,
+    LowerFloor, Prune, PruneResult, Request, Reset, Restore, RestoreStep, WriteResult,
     check_cluster,
 };
 use crate::store::Store;
+use crate::witness::Witness;
 use diagnostics::StaleRefusals;
+pub(crate) use fenced::FencedWrite;
 
 /// Limit on concurrent read calls. Each one needs up to 3 MiB of memory until its response is sent.
 const CONCURRENT_READS: usize = 4;
@@ -46,7 +49,7 @@ pub(crate) trait Call: Send {
     type Operation: Operation;
     type Response;
 
-    fn authorize(&self, context: &Context, _: &Protection) -> Result<(), AccessRefusal> {
+    fn authorize(&self, context: &Context) -> Result<(), AccessRefusal> {
         context.authorize(&Self::RPC, "")
     }
 
@@ -104,6 +107,7 @@ impl RequestInfo {
 #[derive(Debug)]
 pub(crate) struct Pipeline {
     pub(crate) store: Store,
+    witness: Arc<Witness>,
     pub(crate) protection: Protection,
     monitor: Arc<Monitor>,
     /// The runtime of the store's tasks. `None` in a simulation.
@@ -118,13 +122,19 @@ pub(crate) struct Pipeline {
 }
 
 impl Pipeline {
-    pub(crate) fn new(store: Store, protection: Protection, monitor: Arc<Monitor>) -> Arc<Self> {
+    pub(crate) fn new(
+        store: Store,
+        witness: Arc<Witness>,
+        protection: Protection,
+        monitor: Arc<Monitor>,
+    ) -> Arc<Self> {
         let mut stale = StaleRefusals::default();
         stale.counts = monitor.prefixes.labels().map(|_| 0).collect();
         let is_real = matches!(store.execution, Execution::Threads);
         let pipeline = Arc::new(Self {
             runtime: tokio::runtime::Handle::try_current().ok().filter(|_| is_real),
             store,
+            witness,
             protection,
             monitor,
             diagnoses: FairSemaphore::new(CONCURRENT_READS, STORE_READS_WAITING),
@@ -180,7 +190,7 @@ impl Pipeline {
             }
             *field = header;
         }
-        message.authorize(context, &self.protection)?;
+        message.authorize(context)?;
         if ![0, self.store.engine.database_id()].contains(&message.database_id()) {
             return Err(StoreRefusal::WrongDatabase.into());
         }
@@ -214,10 +224,14 @@ impl Operation for Request {
 
     fn audit(&self, context: &Context) -> Option<AuditGuard> {
         let (what, details) = match self {
-            Self::Write(_) | Self::Raise { .. } | Self::Prune(..) | Self::Restore(_) => {
+            Self::Write(..)
+            | Self::Raise { .. }
+            | Self::Prune(..)
+            | Self::Restore(_)
+            | Self::Counter(_) => {
                 return None;
             }
-            Self::Adopt { cluster_id, first_token } => {
+            Self::Adopt { cluster_id, first_token, .. } => {
                 ("adopts a cluster", format!("{cluster_id} from token {first_token}"))
             }
             Self::LowerFloor(LowerFloor { from, to, .. }) => {
@@ -230,8 +244,19 @@ impl Operation for Request {
         Some(AuditGuard::begin(context, what, self.resource(), &details))
     }
 
-    async fn run(self, pipeline: &Pipeline, context: &Context) -> Result<WriteResult, Problem> {
-        pipeline.store.apply(context.source(), self).await
+    async fn run(mut self, pipeline: &Pipeline, context: &Context) -> Result<WriteResult, Problem> {
+        if let Self::Adopt { counter_id, .. } = &mut self {
+            *counter_id = pipeline.witness.random().max(1);
+        }
+        let binds = matches!(
+            self,
+            Self::Adopt { .. } | Self::Restore(Restore { step: RestoreStep::Finish { .. }, .. })
+        );
+        let outcome = pipeline.store.apply(context.source(), self).await;
+        if binds {
+            pipeline.witness.on_rebound();
+        }
+        outcome
     }
 }
 
@@ -276,20 +301,5 @@ impl Operation for Restore {
         };
         Request::Restore(self).run(pipeline, context).await?;
         Ok(discarded.load(Ordering::Relaxed))
-    }
-}
-
-impl Operation for Query {
-    type Answer = Page;
-
-    async fn run(self, pipeline: &Pipeline, context: &Context) -> Result<Self::Answer, Problem> {
-        let reads = if self.token.is_some() { &pipeline.fenced_reads } else { &pipeline.reads };
-        let permit = |bytes| async move {
-            let _held = context.call.hold(bytes)?;
-            Ok(context.call.acquire_response_permit(reads).await?)
-        };
-        let (page, permit) = pipeline.store.read(context.source(), self, permit).await?;
-        context.call.keep_until_answered(permit);
-        Ok(page)
     }
 }

@@ -2,23 +2,27 @@
 //! the response and the changes to store. Every engine uses this function, so all engines give the
 //! same responses.
 //!
-//! Every read and write passes three checks: the store's cluster, the resource's [`Floor`], and its
-//! high-water [`Mark`]. Then all its mutations are checked before the first is applied. So a
-//! refused request does not modify the shared transaction.
+//! Every read and write passes four checks: the store's cluster, the resource's [`Floor`], its
+//! high-water [`Mark`], and the token's [`Confirmation`]. Then all its mutations are checked before
+//! the first is applied. So a refused request does not modify the shared transaction.
 
 pub(crate) mod answer;
+mod counter;
 mod entry;
 pub(crate) mod mutations;
 mod query;
 mod request;
 mod restore;
 
+pub(crate) use counter::{Comparison, Counter, CounterChange, Published, skip_revisions};
 pub(crate) use entry::BackupEntry;
 pub use entry::Entry;
 pub use query::Page;
 pub(crate) use query::{Query, end_of};
 pub use request::WriteResult;
-pub(crate) use request::{LowerFloor, Outcome, Prune, PruneResult, Request, Reset};
+pub(crate) use request::{
+    Confirmation, LowerFloor, Outcome, Prune, PruneResult, Request, Reset, request_bytes,
+};
 pub(crate) use restore::{Restore, RestoreProgress, RestoreStep};
 
 use leasehold_fence::{Admission, Floor, Mark, Stale};
@@ -46,6 +50,9 @@ pub(crate) struct Metadata {
     /// How many high-water marks were reset and floors were lowered since the store was created.
     pub(crate) resets: u64,
     pub(crate) restore: RestoreProgress,
+    pub(crate) counter: Counter,
+    /// Identifies a time in which the database cannot have lost a commit. It is not stored.
+    pub(crate) run: u64,
 }
 
 impl Metadata {
@@ -96,8 +103,12 @@ pub(crate) enum Decision<'a> {
 impl Decision<'_> {
     /// Accepts a store-wide request.
     fn store_wide(metadata: Metadata) -> Self {
+        Self::store_wide_after_loss(metadata, false)
+    }
+
+    fn store_wide_after_loss(metadata: Metadata, skips_revisions: bool) -> Self {
         let outcome = Ok(WriteResult::NONE);
-        Self::Effect(Effect { outcome, metadata, record: None, values: None })
+        Self::Effect(Effect { outcome, metadata, record: None, values: None, skips_revisions })
     }
 }
 
@@ -112,6 +123,8 @@ pub(crate) struct Effect<'a> {
     /// The write whose mutations are applied, and the versions and lengths of its values
     /// afterwards.
     pub(crate) values: Option<(&'a CheckedWrite, ValueStats<'a>)>,
+    /// Whether the engine must [skip revisions](skip_revisions). Only it knows the highest one.
+    pub(crate) skips_revisions: bool,
 }
 
 /// Decides whether a request is accepted, and what it changes. `floor` is from
@@ -129,14 +142,15 @@ pub(crate) fn decide<'a>(
     mut find: impl FnMut(&str) -> Result<Option<ValueStat>, StorageFault>,
 ) -> Result<Decision<'a>, StorageFault> {
     let cluster_id = match request {
-        Request::Write(CheckedWrite { cluster_id, .. }) | Request::Raise { cluster_id, .. } => {
+        Request::Write(CheckedWrite { cluster_id, .. }, _) | Request::Raise { cluster_id, .. } => {
             cluster_id.as_ref()
         }
         Request::Prune(prune, _) => Some(&prune.cluster_id),
         Request::LowerFloor(lower) => Some(&lower.cluster_id),
+        Request::Counter(change) => Some(&change.cluster_id),
         Request::Reset(_) => None,
-        Request::Adopt { cluster_id, first_token } => {
-            return Ok(adopt(metadata, cluster_id, *first_token));
+        Request::Adopt { cluster_id, first_token, counter_id, is_new_cluster } => {
+            return Ok(adopt(metadata, (cluster_id, *first_token), *counter_id, *is_new_cluster));
         }
         Request::Restore(step) => return Ok(restore(metadata, step)),
     };
@@ -147,6 +161,7 @@ pub(crate) fn decide<'a>(
     let admission = match (request, floor.admit(token)) {
         (Request::Prune(..), _) => return Ok(prune(metadata, token)),
         (Request::LowerFloor(request), _) => return Ok(lower_floor(metadata, request)),
+        (Request::Counter(change), _) => return Ok(change_counter(metadata, change)),
         (_, Err(stale)) => Err(stale),
         (Request::Reset(request), Ok(())) => return Ok(reset(metadata, record, request)),
         (_, Ok(())) => record.mark.admit(token, request.sequence()),
@@ -156,8 +171,12 @@ pub(crate) fn decide<'a>(
         Ok(Admission::Repeat) => return decide_retry(request, record).map(Decision::Answer),
         Ok(Admission::Accept(mark)) => mark,
     };
+    if !request.confirmation().holds_in(metadata.run) {
+        let unconfirmed = Stale::Token { presented: token, mark: record.mark };
+        return Ok(Decision::Answer(Err(refusal_of(unconfirmed))));
+    }
     let before = record.revision.max(metadata.first_revision);
-    if let Request::Write(write) = request
+    if let Request::Write(write, _) = request
         && has_concurrent_write(write, before, &mut find)?
     {
         return Ok(Decision::Answer(Err(StoreRefusal::ConcurrentWrite { revision: before })));
@@ -172,7 +191,7 @@ pub(crate) fn decide<'a>(
     }
     let mut new = Record { mark, revision: before, answer: StoredAnswer::Nothing, ..*record };
     let (mut outcome, mut values) = (Ok(WriteResult { mark, revision: before }), None);
-    if let Request::Write(write) = request {
+    if let Request::Write(write, _) = request {
         let revision = before.checked_add(1).ok_or(StorageFault::Exhausted("revision"))?;
         let checksum = checksum(&write.mutations);
         new.answer = match check(&write.mutations, revision, find)? {
@@ -196,7 +215,7 @@ pub(crate) fn decide<'a>(
         new.answer = record.answer.clone();
     }
     let record = (new.mark != record.mark || values.is_some()).then_some(new);
-    Ok(Decision::Effect(Effect { outcome, metadata, record, values }))
+    Ok(Decision::Effect(Effect { outcome, metadata, record, values, skips_revisions: false }))
 }
 
 fn reset<'a>(metadata: &Metadata, record: &Record, request: &Reset) -> Decision<'a> {
@@ -212,6 +231,7 @@ fn reset<'a>(metadata: &Metadata, record: &Record, request: &Reset) -> Decision<
         metadata: Metadata { resets: metadata.resets + 1, ..metadata.clone() },
         record: Some(Record { mark, answer: StoredAnswer::Nothing, ..*record }),
         values: None,
+        skips_revisions: false,
     })
 }
 
@@ -227,12 +247,33 @@ fn lower_floor<'a>(metadata: &Metadata, request: &LowerFloor) -> Decision<'a> {
 
 /// Binds the store to a cluster. Existing high-water marks stay, and are harmless because they are
 /// below the new floor.
-fn adopt<'a>(metadata: &Metadata, cluster: &ClusterId, first_token: FencingToken) -> Decision<'a> {
+fn adopt<'a>(
+    metadata: &Metadata,
+    (cluster, first_token): (&ClusterId, FencingToken),
+    counter_id: u64,
+    is_new_cluster: bool,
+) -> Decision<'a> {
     if metadata.restore.is_unfinished() {
         return Decision::Answer(Err(StoreRefusal::RestoreUnfinished));
     }
     let floor = metadata.floor.raised_to(Floor::new(first_token.get()));
-    Decision::store_wide(Metadata { cluster_id: Some(cluster.clone()), floor, ..*metadata })
+    let mut adopted = Metadata { cluster_id: Some(cluster.clone()), floor, ..*metadata };
+    let is_repeat = adopted == *metadata;
+    if !is_repeat {
+        adopted.counter = Counter { id: counter_id, ..Counter::default() };
+    }
+    Decision::store_wide_after_loss(adopted, !is_repeat && !is_new_cluster)
+}
+
+fn change_counter<'a>(metadata: &Metadata, change: &CounterChange) -> Decision<'a> {
+    if metadata.counter != change.from {
+        return Decision::Answer(Err(StoreRefusal::WrongDatabase));
+    }
+    let changed = match change.to {
+        Some(counter) => Metadata { counter, ..metadata.clone() },
+        None => Metadata { cluster_id: None, ..*metadata },
+    };
+    Decision::store_wide_after_loss(changed, change.skips_revisions)
 }
 
 /// Decides on one step of a restore. A store is empty if `metadata` counts no resources.
@@ -250,7 +291,8 @@ pub(crate) fn restore<'a>(metadata: &Metadata, request: &Restore) -> Decision<'a
     if let RestoreStep::Finish { floor, revision } = request.step {
         metadata.cluster_id = Some(request.cluster_id.clone());
         metadata.floor = metadata.floor.raised_to(Floor::new(floor.get()));
-        metadata.first_revision = request.skip_revisions(metadata.first_revision.max(revision));
+        metadata.first_revision = skip_revisions(metadata.first_revision.max(revision), request.id);
+        metadata.counter = Counter { id: request.id, ..Counter::default() };
     }
     Decision::store_wide(metadata)
 }

@@ -6,7 +6,7 @@ use leasehold_types::{
 };
 
 use super::entry::Entry;
-use super::request::Request;
+use super::request::{Confirmation, Request};
 
 /// A range query: the first keys of a resource that are >= `from`, > `after` and < `end`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -14,6 +14,7 @@ pub(crate) struct Query {
     pub(crate) resource: ResourceName,
     pub(crate) token: Option<FencingToken>,
     pub(crate) cluster_id: Option<ClusterId>,
+    pub(crate) confirmation: Confirmation,
     pub(crate) from: String,
     pub(crate) after: String,
     pub(crate) end: String,
@@ -36,7 +37,8 @@ impl Query {
     /// a token.
     pub(crate) fn raise(&self) -> Option<Request> {
         let (token, cluster_id) = (self.token?, self.cluster_id.clone());
-        Some(Request::Raise { resource: self.resource.to_string(), token, cluster_id })
+        let (resource, confirmation) = (self.resource.to_string(), self.confirmation);
+        Some(Request::Raise { resource, token, cluster_id, confirmation })
     }
 }
 
@@ -44,7 +46,8 @@ impl From<CheckedStoreGet> for Query {
     fn from(CheckedStoreGet { resource, key, token, cluster_id }: CheckedStoreGet) -> Self {
         // Keys contain no control characters, so this range covers exactly one key.
         let end = format!("{key}\u{1}");
-        Self { resource, token, cluster_id, from: key, after: String::new(), end, page_size: 1 }
+        let (confirmation, after) = (Confirmation::Unneeded, String::new());
+        Self { resource, token, cluster_id, confirmation, from: key, after, end, page_size: 1 }
     }
 }
 
@@ -55,7 +58,8 @@ impl From<CheckedStoreList> for Query {
         // characters.
         let without_nul = |text: String| text.replace('\0', "\u{1}");
         let (from, after) = (without_nul(prefix), without_nul(after.unwrap_or_default()));
-        Self { resource, token, cluster_id, end: end_of(&from), from, after, page_size }
+        let (confirmation, end) = (Confirmation::Unneeded, end_of(&from));
+        Self { resource, token, cluster_id, confirmation, from, after, end, page_size }
     }
 }
 

@@ -2,11 +2,13 @@
 
 use std::sync::{Arc, OnceLock};
 
+use leasehold_api::Problem;
 use leasehold_fence::{Floor, Mark};
 use leasehold_types::{
     CheckedMutation, CheckedWrite, ClusterId, FencingToken, MutationKind, StoreRefusal,
 };
 
+use super::counter::CounterChange;
 use super::entry::BackupEntry;
 use super::restore::{Restore, RestoreStep};
 
@@ -16,11 +18,23 @@ const OVERHEAD_BYTES: usize = 256;
 #[derive(Clone, Debug)]
 pub(crate) enum Request {
     /// Raise the high-water mark and change data.
-    Write(CheckedWrite),
+    Write(CheckedWrite, Confirmation),
     /// Raise the high-water mark only. A read with a token needs this.
-    Raise { resource: String, token: FencingToken, cluster_id: Option<ClusterId> },
+    Raise {
+        resource: String,
+        token: FencingToken,
+        cluster_id: Option<ClusterId>,
+        confirmation: Confirmation,
+    },
     /// Bind the store to a lease cluster, and refuse all tokens below the cluster's first token.
-    Adopt { cluster_id: ClusterId, first_token: FencingToken },
+    Adopt {
+        cluster_id: ClusterId,
+        first_token: FencingToken,
+        /// A random id for the new counter.
+        counter_id: u64,
+        /// Whether the cluster has never granted a lease, so that no revisions need to be skipped.
+        is_new_cluster: bool,
+    },
     /// Lower a high-water mark that a forged token has set.
     Reset(Reset),
     /// Lower a mistyped floor.
@@ -30,6 +44,42 @@ pub(crate) enum Request {
     Prune(Prune, Arc<OnceLock<PruneResult>>),
     /// Run one step of a restore.
     Restore(Restore),
+    /// Advance the counter, or unbind the store.
+    Counter(CounterChange),
+}
+
+/// Whether the cluster has confirmed the token of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Confirmation {
+    /// The request gets only the response that its floor and its mark determine. If they would
+    /// accept it, it gets `STALE_TOKEN` with a mark that is not above its token.
+    Missing,
+    /// The same as `Missing`, unless the database is still in this run.
+    InRun(u64),
+    /// The request comes from inside this process, and not from a client.
+    Unneeded,
+}
+
+impl Confirmation {
+    pub(super) const fn holds_in(self, run: u64) -> bool {
+        match self {
+            Self::Missing => false,
+            Self::InRun(confirmed) => confirmed == run,
+            Self::Unneeded => true,
+        }
+    }
+
+    /// The refused token, if a request was refused only for want of a confirmation.
+    pub(crate) const fn token_without(problem: &Problem) -> Option<u64> {
+        match *problem {
+            Problem::Store(StoreRefusal::StaleToken { token, mark_token, .. })
+                if mark_token <= token =>
+            {
+                Some(token)
+            }
+            _ => None,
+        }
+    }
 }
 
 /// One step of a prune.
@@ -96,15 +146,19 @@ pub(crate) struct LowerFloor {
     pub(crate) resets: u64,
 }
 
+/// The size of a request with these mutations.
+pub(crate) fn request_bytes(mutations: &[CheckedMutation]) -> usize {
+    OVERHEAD_BYTES + mutations.iter().map(|it| OVERHEAD_BYTES + it.bytes()).sum::<usize>()
+}
+
 impl Request {
     /// The size that counts against the limits of the queue and of a transaction.
     pub(crate) fn bytes(&self) -> usize {
-        let mutations = self.mutations().iter().map(|mutation| OVERHEAD_BYTES + mutation.bytes());
         let entries =
             self.restored_entries().iter().map(|BackupEntry { resource, entry, .. }| {
                 OVERHEAD_BYTES + 2 * resource.len() + entry.key.len() + entry.value.len()
             });
-        OVERHEAD_BYTES + mutations.chain(entries).sum::<usize>()
+        request_bytes(self.mutations()) + entries.sum::<usize>()
     }
 
     fn restored_entries(&self) -> &[BackupEntry] {
@@ -116,7 +170,7 @@ impl Request {
     }
 
     pub(crate) fn mutations(&self) -> &[CheckedMutation] {
-        if let Self::Write(write) = self { &write.mutations } else { &[] }
+        if let Self::Write(write, _) = self { &write.mutations } else { &[] }
     }
 
     /// Whether the request adds no value data to the store.
@@ -128,9 +182,13 @@ impl Request {
     /// The request's resource. Empty for a store-wide request.
     pub(crate) fn resource(&self) -> &str {
         match self {
-            Self::Write(write) => write.resource.as_str(),
+            Self::Write(write, _) => write.resource.as_str(),
             Self::Raise { resource, .. } | Self::Reset(Reset { resource, .. }) => resource,
-            Self::Adopt { .. } | Self::Prune(..) | Self::LowerFloor(_) | Self::Restore(_) => "",
+            Self::Adopt { .. }
+            | Self::Prune(..)
+            | Self::LowerFloor(_)
+            | Self::Restore(_)
+            | Self::Counter(_) => "",
         }
     }
 
@@ -138,20 +196,27 @@ impl Request {
     pub(crate) fn token(&self) -> FencingToken {
         const SMALLEST: FencingToken = FencingToken::new(1).expect("1 is not 0");
         match self {
-            Self::Write(write) => write.token,
+            Self::Write(write, _) => write.token,
             Self::Raise { token, .. }
             | Self::Adopt { first_token: token, .. }
             | Self::Prune(Prune { floor: token, .. }, _)
             | Self::LowerFloor(LowerFloor { to: token, .. })
             | Self::Restore(Restore { step: RestoreStep::Finish { floor: token, .. }, .. })
             | Self::Reset(Reset { to: token, .. }) => *token,
-            Self::Restore(_) => SMALLEST,
+            Self::Restore(_) | Self::Counter(_) => SMALLEST,
+        }
+    }
+
+    pub(super) const fn confirmation(&self) -> Confirmation {
+        match self {
+            Self::Write(_, confirmation) | Self::Raise { confirmation, .. } => *confirmation,
+            _ => Confirmation::Unneeded,
         }
     }
 
     /// 0 if the request has no sequence.
     pub(crate) fn sequence(&self) -> u64 {
-        if let Self::Write(write) = self { write.sequence } else { 0 }
+        if let Self::Write(write, _) = self { write.sequence } else { 0 }
     }
 }
 

@@ -11,18 +11,10 @@ use leasehold_types::{ClusterId, FencingToken, StoreRefusal};
 
 use super::entry::BackupEntry;
 
-/// A restore advances the revision by this much, so that the store never reuses a version that a
-/// client read after the backup. At a million writes a second, this is enough for twelve days.
-const REVISIONS_SKIPPED: u64 = 1 << 40;
-/// A restore also skips a random number of revisions below this limit, because two restores of one
-/// backup must not give the same versions to different values. `raise_floor` in PostgreSQL does the
-/// same.
-const REVISIONS_SKIPPED_AT_RANDOM: u64 = 1 << 44;
-
 /// One step of a restore. Each step can be applied again, until the next one is applied.
 #[derive(Clone, Debug)]
 pub(crate) struct Restore {
-    /// A random number, not 0.
+    /// A random number, not 0. It becomes the id of the new counter.
     pub(crate) id: u64,
     /// 1 for the first step.
     pub(crate) sequence: u64,
@@ -85,10 +77,5 @@ impl Restore {
             RestoreStep::Finish { .. } if id == last.id && !last.is_unfinished() => Ok(None),
             _ => Err(StoreRefusal::RestoreReplaced),
         }
-    }
-
-    /// The revision after which the restored store continues, if it had reached `revision`.
-    pub(super) const fn skip_revisions(&self, revision: u64) -> u64 {
-        revision.saturating_add(REVISIONS_SKIPPED + self.id % REVISIONS_SKIPPED_AT_RANDOM)
     }
 }

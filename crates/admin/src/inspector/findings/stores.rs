@@ -90,7 +90,7 @@ impl Checks<'_> {
                     let asks =
                         |it: &Server| it.error.is_none() && it.answer.cluster_error.is_empty();
                     let impact = if stores().any(asks) { Degraded } else { Down };
-                    (impact, "NO_CLUSTER", problem, remedy.into())
+                    (impact, "CLUSTER_UNAVAILABLE", problem, remedy.into())
                 }
                 Ok(_) => continue,
             };

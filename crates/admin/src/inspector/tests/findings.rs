@@ -164,7 +164,7 @@ async fn each_fault_of_a_store_is_reported_from_its_threshold_on() {
         (|it| it.store = None, "Warning NO_ANSWER"),
         (|it| it.diagnosis.node = Some(Default::default()), "Degraded WRONG_SERVER"),
         (|it| it.failure = Some(Failure::Timeout), "Degraded NO_ANSWER"),
-        (|it| it.diagnosis.cluster_error = "denied".into(), "Degraded NO_CLUSTER"),
+        (|it| it.diagnosis.cluster_error = "denied".into(), "Degraded CLUSTER_UNAVAILABLE"),
         (|it| it.diagnosis.has_cluster_gone_back = true, "Warning CLUSTER_WENT_BACK"),
         (|it| it.drift_ppm = 1_001, "Warning CLOCK_RATE"),
         (|it| it.latency_ms = 2_000, ""),

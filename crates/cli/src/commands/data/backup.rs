@@ -9,6 +9,7 @@ use leasehold_admin::RestoredStore;
 use leasehold_client::internal::{address_of_store, check_one_database};
 use tokio::sync::mpsc;
 
+use super::BindingArgs;
 use crate::backup::{
     Backup, Input, Output, StoreBackup, StoreBackupReader, StoreBackupWriter, TargetArgs,
 };
@@ -37,7 +38,7 @@ pub(super) async fn back_up(common: &Common, target: &TargetArgs) -> Result<Exit
 pub(super) async fn restore(
     common: &Common,
     path: &Path,
-    is_mistyped: bool,
+    binding: &BindingArgs,
 ) -> Result<RestoredStore, Failure> {
     let (admin, store) = (common.cluster_admin()?, common.store_client("")?);
     let bad = |why: &dyn Display| {
@@ -68,7 +69,8 @@ pub(super) async fn restore(
         let part = parts.recv().await.ok_or_else(|| bad(&"the thread that reads it has failed"))?;
         part.map_err(|why| bad(&why))
     };
-    let restored = admin.restore_store(&store, &backup, is_mistyped, next_part).await;
+    let choices = (binding.confirmation.mistyped, binding.replaces);
+    let restored = admin.restore_store(&store, &backup, choices, next_part).await;
     restored.map_err(|mut failure: Failure| {
         let advice = match failure.reason {
             _ if !has_begun => "",

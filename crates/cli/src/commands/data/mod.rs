@@ -7,7 +7,7 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use leasehold_admin::{Adoption, LoweredFloor, MarkReset, OldestLease, PruneResult};
+use leasehold_admin::{Adoption, LoweredFloor, MarkReset, OldestLease, PruneResult, Replaces};
 
 use crate::backup::TargetArgs;
 use crate::common::Common;
@@ -15,19 +15,16 @@ use crate::exit::{Exit, Failure, NOT_ACQUIRED, with_advice};
 use crate::output::{Show, print_bytes, say};
 use keys::{DeleteArgs, FenceArgs, GetArgs, ListArgs, Store, ValueArgs};
 
-const HOLDERS_ARE_REFUSED: &str = "leasehold: the store refuses all existing leases: holders must \
-    acquire again. Programs under `lock` or `elect`, and shared leases, may need `leasehold \
-    revoke`: `leasehold status` names each lease that the store has refused";
-const UNNOTICED_RESTORE: &str = "leasehold: this run has changed nothing. If the store's database or \
-    volume was restored, the store has not noticed that, and accepts stale tokens. In that case, \
-    acquire a lease, and pass its token to `select leasehold.raise_floor(TOKEN)` in PostgreSQL. \
-    Without PostgreSQL, set it as `floor` in the store's config, and restart the store";
+const HOLDERS_ARE_REFUSED: &str = "leasehold: the store refuses all existing leases, and has each \
+    one revoked that tries to use it: holders must acquire again";
+const JOBS_MAY_REPEAT: &str = "leasehold: `leasehold once` will repeat the jobs that finished after \
+    the backup, because their records are lost";
 
 /// Read and write the fenced store
 ///
 /// Every key belongs to a resource, and one lease protects all keys of its resource. A write needs
-/// the token of that lease. If the store has seen a larger token, it refuses the write, and the
-/// command exits with 73.
+/// the token of that lease. The store refuses the write if it has seen a larger token, or if the
+/// cluster says that the token does not hold the resource. The command then exits with 73.
 ///
 /// Before a write that depends on a read, read with the token too. Otherwise the previous holder
 /// can still change the value in between. Under `leasehold lock`, reads and writes of the locked
@@ -44,8 +41,8 @@ Examples:
   leasehold data backup store.backup
   leasehold data restore store.backup                 # into an empty store
   leasehold data adopt prod-7f3c9a12e04b55d1          # binds an unbound store
-  leasehold data prune orders/                        # regularly, with one resource per order
-  leasehold data reset-mark jobs/nightly              # after a forged token
+  leasehold data prune orders/                        # now; the store also prunes by itself
+  leasehold data reset-mark jobs/nightly              # after a wrong token in leasehold.fence
   leasehold data lower-floor --mistyped               # after a mistyped floor
   leasehold data install-sql postgresql://admin@db.corp/orders")]
 pub(crate) struct DataArgs {
@@ -92,8 +89,9 @@ Examples:
     ///
     /// The store can be embedded or in PostgreSQL, but must have no values and no high-water marks.
     /// Writes after the backup are lost. So the store refuses all tokens that were issued before
-    /// the end of the restore, including those of current holders. Stop the old store first,
-    /// because it could accept newer tokens.
+    /// the end of the restore, including those of current holders. `once` repeats the jobs that
+    /// finished after the backup. The command refuses while the old store is in contact with the
+    /// cluster. If the old store returns later, it is unbound.
     ///
     /// The store is unbound until it has the whole backup. If the command fails or is interrupted,
     /// run it again: it discards the unfinished restore. JSON: keys, cluster_id, backup_cluster_id,
@@ -107,23 +105,27 @@ Examples:
         /// 30 times --timeout
         file: PathBuf,
         #[command(flatten)]
-        confirmation: Mistyped,
+        binding: BindingArgs,
     },
     /// Bind an unbound store, or one whose cluster is lost, to the cluster in --endpoints
     ///
     /// If a store has lost its data, mount its volume and restart it, or restore a backup. Use this
-    /// command for a new store, and for one that is unbound after a restore or an upgrade of its
-    /// PostgreSQL. The data stays. An unbound store then refuses all tokens that were issued before
-    /// now: holders must acquire again. A store of a lost cluster refuses all tokens of that
-    /// cluster. A store that is bound to this cluster does not change. JSON: cluster_id, floor
+    /// command for a new store, and for one that is unbound on an old copy of its data, or after
+    /// an upgrade of its PostgreSQL. The data stays. An unbound store then refuses all tokens that
+    /// were issued before now: holders must acquire again. A store of a lost cluster refuses all
+    /// tokens of that cluster. A store that is bound to this cluster does not change.
+    ///
+    /// The command refuses while the store that this one replaces is in contact with the cluster.
+    /// If that store returns later, it is unbound. JSON: cluster_id, floor
     Adopt {
         /// The id of the cluster, as `status`, `cluster init` and `cluster restore` print it
         cluster: String,
         #[command(flatten)]
-        confirmation: Mistyped,
+        binding: BindingArgs,
     },
-    /// Delete the high-water marks of unused resources, so that the store does not grow without
-    /// limit
+    /// Delete the high-water marks of unused resources now
+    ///
+    /// The store also does this by itself, after every thousand or more new marks.
     ///
     /// The token of the oldest live lease under the prefix becomes the prefix's floor. The store
     /// refuses smaller tokens there, and deletes each mark below the floor whose resource has no
@@ -138,7 +140,8 @@ Examples:
     },
     /// Reset a high-water mark that a forged or mistyped token has raised
     ///
-    /// Such a token makes the store refuse all real ones. This command acquires the resource, and
+    /// The store accepts no such token, but `leasehold.fence` in its PostgreSQL does, and older
+    /// versions did. Such a token makes the store refuse all real ones. This command acquires the resource, and
     /// resets the mark to the new lease's token. All older tokens stay refused. Waits for a current
     /// holder for up to --timeout. JSON: resource, token
     ResetMark {
@@ -177,6 +180,16 @@ struct Mistyped {
     mistyped: bool,
 }
 
+#[derive(Debug, clap::Args)]
+struct BindingArgs {
+    #[command(flatten)]
+    confirmation: Mistyped,
+    /// The database that this store replaces, if the command cannot tell; "none" for an additional
+    /// store, whose resources no other store has
+    #[arg(long, value_name = "ID")]
+    replaces: Option<Replaces>,
+}
+
 pub(crate) async fn run(common: &Common, args: &DataArgs) -> Result<Exit, Failure> {
     let store = Store { common };
     match &args.verb {
@@ -187,9 +200,10 @@ pub(crate) async fn run(common: &Common, args: &DataArgs) -> Result<Exit, Failur
         DataCommand::Get(get) => store.get(get).await,
         DataCommand::List(list) => store.list(list).await,
         DataCommand::Backup(target) => backup::back_up(common, target).await,
-        DataCommand::Restore { file, confirmation } => {
-            common.output.show(&backup::restore(common, file, confirmation.mistyped).await?)?;
+        DataCommand::Restore { file, binding } => {
+            common.output.show(&backup::restore(common, file, binding).await?)?;
             say(HOLDERS_ARE_REFUSED);
+            say(JOBS_MAY_REPEAT);
             Ok(Exit::Done)
         }
         DataCommand::ResetMark { resource } => {
@@ -213,22 +227,19 @@ pub(crate) async fn run(common: &Common, args: &DataArgs) -> Result<Exit, Failur
             }
             Ok(Exit::Done)
         }
-        DataCommand::Adopt { cluster, confirmation } => {
+        DataCommand::Adopt { cluster, binding: BindingArgs { confirmation, replaces } } => {
             let (admin, store) = (common.cluster_admin()?, common.store_client("")?);
-            let adoption = admin.adopt(&store, cluster, confirmation.mistyped).await?;
+            let adoption = admin.adopt(&store, cluster, confirmation.mistyped, *replaces).await?;
             common.output.show(&adoption)?;
             if adoption.was_bound {
-                say(UNNOTICED_RESTORE);
                 return Ok(Exit::Done);
             }
             if adoption.refuses_holders {
                 say(HOLDERS_ARE_REFUSED);
-                say("leasehold: never start a store on this store's earlier volume or database, \
-                     because it would accept stale tokens");
             }
             if adoption.was_restored {
-                say("leasehold: the database may have a new id, so restart its other stores, and \
-                     then the clients that list several stores");
+                say("leasehold: a restored PostgreSQL may have a new id, so restart its other \
+                     stores, and then the clients that list several stores");
             }
             say(
                 "leasehold: if the config of the store has another `cluster_id`, change it before \

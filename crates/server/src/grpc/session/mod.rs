@@ -486,9 +486,8 @@ impl Session {
         if is_known == Some(true) {
             pushed.request_id = id_to_wire(event.request);
             if let EventKind::Granted { token, .. } = event.kind {
-                let (Pipeline { node, protection, .. }, kind) = (&*self.pipeline, event.lease_kind);
-                let fenced_as = || event.resource.fenced_as(event.slot);
-                let proof = protection.proof(node.cluster_id().as_ref(), fenced_as, token, kind);
+                let fenced_as = event.resource.fenced_as(event.slot);
+                let proof = self.pipeline.prover.proof(&fenced_as, token, event.lease_kind);
                 pushed.proof = Some(proof.map(proof_to_wire).unwrap_or_default());
             }
         } else if !self.context.may(Permission::Inspect, &pushed.resource) {

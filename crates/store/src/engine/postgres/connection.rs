@@ -145,12 +145,15 @@ statements! {
     known: "select resource from leasehold.mark where resource = any($1)";
     /// Settings and counters of the whole store. The id is mixed with the table's OID, because a
     /// restored dump has the same stored id but a new table. `is_restored`: the store was bound,
-    /// but not at this location.
+    /// but not at this location. `run` changes whenever the database may have lost a commit.
     state: "select database_id # s.tableoid::bigint as tables_id, server_id, l.timeline, cluster_id,
               cluster_id is not null and not exists (
                 select from leasehold.binding b where b.tables = l.tables and b.written_by = b.xmin
                 and (b.timeline is null or l.timeline in (0, b.timeline))) as is_restored,
               resets, first_revision, restore_id, restore_sequence,
+              hashtextextended(concat_ws(' ', extract(epoch from pg_postmaster_start_time()),
+                                         l.timeline, l.tables, cluster_id), 0) as run,
+              (select bytes from leasehold.value where resource = '' and key = 'counter') as counter,
               (select last_value from leasehold.floor) as floor,
               (select max(floor) from leasehold.prefix_floor) as highest_prefix_floor,
               current_setting('default_transaction_read_only')::bool as is_read_only,
@@ -207,6 +210,13 @@ statements! {
     /// Changes the cluster from $2 to $1. With $3, the stored cluster does not count.
     set_cluster: "update leasehold.store set cluster_id = $1
                   where ($3 or cluster_id is not distinct from $2) and restore_sequence = 0";
+    /// Sets the counter to $1, if it is $2 or that is null. It is a row of the table `value`
+    /// that no request can name.
+    set_counter: "insert into leasehold.value as v values ('', 'counter', 0, 0, $1)
+                  on conflict (resource, key) do update set bytes = $1
+                  where v.bytes = coalesce($2, v.bytes)";
+    /// Unbinds the store as a restore does, so that `leasehold.raise_floor` can bind it again.
+    unbind: "update leasehold.binding set tables = ''";
     /// Records the location of the tables, and with $1 also the timeline.
     bind: "with old as (delete from leasehold.binding)
            insert into leasehold.binding
@@ -249,6 +259,10 @@ statements! {
     /// The first $4 marks whose resource is >= $1, > $2 and < $3.
     examine: "select resource from leasehold.mark
               where resource >= $1 and resource > $2 and resource < $3 order by resource limit $4";
+    /// The first resource after $1 that has no values, and whose token is below $2.
+    next_unused_mark: "select resource from leasehold.mark m where resource > $1 and token < $2
+                       and not exists (select from leasehold.value v where v.resource = m.resource)
+                       order by resource limit 1";
     /// Locks the high-water marks in $1 whose token is below $2, skipping locked rows.
     lock_old: "select resource from leasehold.mark where resource = any($1) and token < $2
                for update skip locked";
@@ -262,7 +276,8 @@ statements! {
                      greatest(first_revision, (select max(revision) from deleted))
                    returning (select count(*) from deleted)";
     /// Whether there are any high-water marks or values.
-    has_rows: "select exists (select from leasehold.mark) or exists (select from leasehold.value)";
+    has_rows: "select exists (select from leasehold.mark)
+                   or exists (select from leasehold.value where resource > '')";
     set_restore: "update leasehold.store
                   set cluster_id = $1, restore_id = $2, restore_sequence = $3, first_revision = $4
                   returning setval('leasehold.last_prune', pg_current_xact_id()::text::int8)";
@@ -278,7 +293,8 @@ statements! {
                     revision = greatest(m.revision, excluded.revision))
               insert into leasehold.value select * from part on conflict do nothing";
     discard_values: "delete from leasehold.value where ctid = any(array(
-                       select ctid from leasehold.value order by resource, key limit $1))";
+                       select ctid from leasehold.value where resource > ''
+                       order by resource, key limit $1))";
     /// Deletes up to $1 high-water marks of an unfinished restore. `fence` works during a restore,
     /// so the marks that it has used must stay.
     discard_marks: "delete from leasehold.mark where ctid = any(array(
@@ -295,5 +311,6 @@ statements! {
     still_open: "select 1 from pg_locks where virtualtransaction = any($1) limit 1";
     /// Counts accepted writes, marks and values, and finds the highest token.
     sizes: "select least(coalesce(sum(revision), 0), 9223372036854775807)::int8, count(*),
-                   max(token), (select count(*) from leasehold.value) from leasehold.mark";
+                   max(token), (select count(*) from leasehold.value where resource > '')
+            from leasehold.mark";
 }

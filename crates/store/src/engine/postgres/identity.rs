@@ -8,6 +8,7 @@ use tokio_postgres::Row;
 use tracing::warn;
 
 use super::error::ConnectError;
+use crate::engine::activity::Activity;
 
 /// What a store remembers about its database. All its connections share this.
 #[derive(Debug, Default)]
@@ -18,6 +19,12 @@ pub(super) struct Identity {
     pub(super) timeline: AtomicU64,
     /// Whether `postgres.url` lists only one server.
     has_one_server: bool,
+    pub(super) activity: Activity,
+}
+
+/// The id of a database, from the ids of its server and its tables.
+pub(super) const fn database_id((server, tables): (i64, i64)) -> u64 {
+    (server ^ tables).unsigned_abs()
 }
 
 impl Identity {
@@ -27,7 +34,7 @@ impl Identity {
 
     /// Identifies the database. 0 before the first connection.
     pub(super) fn database_id(&self) -> u64 {
-        self.pinned.lock().map_or(0, |(server, tables)| (server ^ tables).unsigned_abs())
+        self.pinned.lock().map_or(0, database_id)
     }
 
     /// Checks that `state`, the result of the `state` statement, is from the pinned database. Each

@@ -31,16 +31,17 @@ use futures_util::future::try_join;
 use leasehold_api::Problem;
 use leasehold_limits::table::STORE_READS_WAITING;
 use leasehold_limits::{FairSemaphore, Limit};
-use leasehold_types::{BadField, ClusterId, Fault, Source};
+use leasehold_types::{BadField, ClusterId, Fault, FencingToken, Source};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot};
 use tracing::warn;
 
+use crate::engine::activity::Activity;
 use crate::engine::health::Health;
 use crate::engine::queue::{self, PendingOutcome, StreamState};
 use crate::engine::{AnyError, Backup, Counters, Engine, Lookup, PostgresConfig};
-use crate::rules::{Page, Query, Request, RestoreProgress, WriteResult, check_cluster};
-use connection::{Connection, number};
+use crate::rules::{Metadata, Page, Query, Request, RestoreProgress, WriteResult, check_cluster};
+use connection::{Connection, number, signed};
 use connector::Connector;
 use error::TransactionError;
 use restore::restore;
@@ -120,6 +121,10 @@ impl Engine for Postgres {
         if let Request::Adopt { .. } | Request::LowerFloor(_) = request {
             let moved = self.run(source, true, |connection| move_floor(connection, request)).await;
             return moved.map_err(Fault::from)?;
+        }
+        if let Request::Counter(_) = request {
+            let done = self.run(source, true, |it| async move { apply_alone(&it, &request).await });
+            return done.await.map_err(Fault::from)?;
         }
         if let Request::Prune(step, result) = request {
             let pruned = self.run(source, true, |it| async move { prune(&it, &step).await }).await;
@@ -211,21 +216,36 @@ impl Engine for Postgres {
                 store_id,
                 commits: 0,
                 restore: state.restore,
+                counter: state.counter,
             })
         });
         Ok(counters.await?)
     }
 
     async fn probe(&self, source: Source, for_writes: bool) -> Result<Option<ClusterId>, Problem> {
-        let probe = self.run(source, for_writes, move |session| async move {
-            let state = session.read(session.client.query_one(&session.sql.state, &[])).await?;
-            match for_writes {
-                true => session.check_writable(&state)?,
-                false => session.identity.check(&state)?,
-            }
-            Ok(read_metadata(&state)?.cluster_id)
+        Ok(self.metadata(source, for_writes).await?.cluster_id)
+    }
+
+    async fn observe(&self) -> Result<Metadata, Problem> {
+        self.metadata(Source::NODE, true).await
+    }
+
+    fn activity(&self) -> &Activity {
+        &self.connector.identity.activity
+    }
+
+    async fn next_unused_mark(
+        &self,
+        after: String,
+        floor: FencingToken,
+    ) -> Result<Option<String>, Fault> {
+        let found = self.run(Source::NODE, false, move |session| async move {
+            let (client, sql, floor) = (&session.client, &session.sql, signed(floor.get()));
+            let row =
+                session.read(client.query_opt(&sql.next_unused_mark, &[&after, &floor])).await?;
+            Ok(row.map(|row| row.get(0)))
         });
-        Ok(probe.await.map_err(Fault::from)?)
+        Ok(found.await?)
     }
 
     async fn limits(&self) -> Vec<(Limit, usize)> {
@@ -248,6 +268,18 @@ impl Engine for Postgres {
 }
 
 impl Postgres {
+    async fn metadata(&self, source: Source, for_writes: bool) -> Result<Metadata, Problem> {
+        let read = self.run(source, for_writes, move |session| async move {
+            let state = session.read(session.client.query_one(&session.sql.state, &[])).await?;
+            match for_writes {
+                true => session.check_writable(&state)?,
+                false => session.identity.check(&state)?,
+            }
+            Ok(read_metadata(&state)?)
+        });
+        Ok(read.await.map_err(Fault::from)?)
+    }
+
     /// Raises the high-water mark and reads a large page, in its own transaction.
     async fn raise_mark_and_read(
         &self,
@@ -313,19 +345,28 @@ impl Postgres {
     }
 }
 
+/// Applies a store-wide request, in a transaction of its own.
+async fn apply_alone(
+    connection: &Connection,
+    request: &Request,
+) -> Result<Result<WriteResult, Problem>, TransactionError> {
+    let result = transact(connection, &[(request, None)], WHOLE_PAGE).await?.pop();
+    let Some(Ok(outcome)) = result.map(|it| it.outcome) else { return Ok(Err(busy().into())) };
+    Ok(outcome.map_err(Problem::from))
+}
+
 /// Applies a request that moves the floor. New transactions see the new floor immediately. This
 /// function waits for transactions that have read the old floor, without blocking new ones.
 async fn move_floor(
     connection: Connection,
     request: Request,
 ) -> Result<Result<WriteResult, Problem>, TransactionError> {
-    let result = transact(&connection, &[(&request, None)], WHOLE_PAGE).await?.pop();
-    let Some(Ok(outcome)) = result.map(|it| it.outcome) else { return Ok(Err(busy().into())) };
+    let outcome = apply_alone(&connection, &request).await?;
     let (client, sql) = (&connection.client, &connection.sql);
     let begun: Vec<String> = connection.read(client.query_one(&sql.writers, &[])).await?.get(0);
     for _ in 0..ADOPT_TRIES {
         if connection.read(client.query(&sql.still_open, &[&begun])).await?.is_empty() {
-            return Ok(outcome.map_err(Problem::from));
+            return Ok(outcome);
         }
         tokio::time::sleep(10 * BACKOFF).await;
     }

@@ -8,7 +8,7 @@ use tokio_postgres::Error;
 
 use super::connection::{DEFAULT_ACCESS, Session, begin, signed};
 use super::error::{TransactionError, explain};
-use super::rows::{Columns, Values, WHOLE_PAGE, read_metadata};
+use super::rows::{Columns, Values, WHOLE_PAGE, encode_counter, read_metadata};
 use super::transaction::commit;
 use crate::rules::{self, BackupEntry, Decision, Metadata, Outcome, Restore, RestoreStep};
 
@@ -78,6 +78,8 @@ async fn write(session: &Session, step: &RestoreStep, metadata: &Metadata) -> Re
         RestoreStep::Finish { .. } => {
             client.execute(&sql.raise_floor, &[&signed(metadata.floor.get())]).await?;
             client.execute(&sql.bind, &[allow_unreplicated]).await?;
+            let counter = encode_counter(metadata.counter);
+            client.execute(&sql.set_counter, &[&counter, &None::<&[u8]>]).await?;
         }
     }
     let cluster_id = metadata.cluster_id.as_ref().map(ClusterId::as_str);

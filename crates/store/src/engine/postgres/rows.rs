@@ -9,10 +9,11 @@ use tokio_postgres::types::ToSql;
 use tokio_postgres::{Error, Row};
 
 use super::connection::{Session, number, signed};
+use super::identity::database_id;
 use crate::engine::group::{Base, Group};
 use crate::fault::StorageFault;
 use crate::rules::mutations::ValueStat;
-use crate::rules::{Entry, Metadata, Page, Query, Record, RestoreProgress};
+use crate::rules::{Counter, Entry, Metadata, Page, Query, Record, RestoreProgress};
 
 /// Reads the result of the `state` statement. A restored store is unbound, because it may have lost
 /// high-water marks.
@@ -20,7 +21,17 @@ pub(super) fn read_metadata(state: &Row) -> Result<Metadata, StorageFault> {
     let cluster_id = state.get::<_, Option<&str>>("cluster_id");
     let cluster_id = cluster_id.filter(|_| !state.get::<_, bool>("is_restored"));
     let cluster_id = cluster_id.map(ClusterId::new).transpose();
+    let counter = match state.get::<_, Option<&[u8]>>("counter") {
+        None => {
+            let id = database_id((state.get("server_id"), state.get("tables_id")));
+            Counter { id, ..Counter::default() }
+        }
+        Some(bytes) => decode_counter(bytes)
+            .ok_or_else(|| StorageFault::Damaged("the counter cannot be decoded".into()))?,
+    };
     Ok(Metadata {
+        counter,
+        run: state.get::<_, i64>("run").cast_unsigned(),
         cluster_id: cluster_id.map_err(|bad| StorageFault::Damaged(bad.to_string()))?,
         first_revision: number(state, "first_revision"),
         resources: 0,
@@ -32,6 +43,16 @@ pub(super) fn read_metadata(state: &Row) -> Result<Metadata, StorageFault> {
             sequence: number(state, "restore_sequence"),
         },
     })
+}
+
+pub(super) fn encode_counter(Counter { id, count, value }: Counter) -> Vec<u8> {
+    [id, count, value].map(u64::to_be_bytes).concat()
+}
+
+fn decode_counter(bytes: &[u8]) -> Option<Counter> {
+    let (&[id, count, value], []) = bytes.as_chunks() else { return None };
+    let [id, count, value] = [id, count, value].map(u64::from_be_bytes);
+    Some(Counter { id, count, value })
 }
 
 /// The maximum number of entries and of bytes in a page.

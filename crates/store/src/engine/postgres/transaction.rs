@@ -13,7 +13,9 @@ use tokio_postgres::{Error, Row};
 
 use super::connection::{DEFAULT_ACCESS, SETTINGS, Session, begin, number, signed};
 use super::error::{TransactionError, explain};
-use super::rows::{Columns, LockedRows, PageLimits, WHOLE_PAGE, read_metadata, read_page};
+use super::rows::{
+    Columns, LockedRows, PageLimits, WHOLE_PAGE, encode_counter, read_metadata, read_page,
+};
 use crate::engine::group::Group;
 use crate::engine::queue::GROUP_BYTES_MAX;
 use crate::rules::{
@@ -144,7 +146,11 @@ async fn attempt(
     if !write_metadata(session, &group, only).await.map_err(not_applied)? {
         return Err(TransactionError::RolledBack("conflict with another store".into()));
     }
-    let pages = commit(session, &Columns::of(&group), &queries, limits).await?;
+    let pages = commit(session, &Columns::of(&group), &queries, limits).await;
+    if !group.records.is_empty() {
+        session.identity.activity.record(group.metadata.resources - group.before.resources);
+    }
+    let pages = pages?;
     for (result, (_, query)) in results.iter_mut().zip(steps) {
         let found = queries.iter().zip(&pages).find(|(read, _)| Some(**read) == *query);
         if let (Ok(Ok(raised)), Some((_, page))) = (&result.outcome, found) {
@@ -169,7 +175,7 @@ async fn lock(
     let resources: Vec<_> = resources.into_iter().filter(|name| !name.is_empty()).collect();
     let (mut of, mut keys) = (Vec::new(), Vec::new());
     for request in requests {
-        let Request::Write(write) = request else { continue };
+        let Request::Write(write, _) = request else { continue };
         for CheckedMutation { key, expected_version, kind } in &write.mutations {
             // Only these mutations depend on the stored value.
             let is_conditional = expected_version.or(write.unchanged_since).is_some();
@@ -278,7 +284,7 @@ pub(super) async fn prune(
 /// same field meanwhile.
 async fn write_metadata(
     Session { client, sql, allow_unreplicated, .. }: &Session,
-    Group { base, before, metadata, resets, .. }: &Group<LockedRows>,
+    Group { base, before, metadata, resets, skips_revisions, .. }: &Group<LockedRows>,
     accepted: Option<&Request>,
 ) -> Result<bool, Error> {
     // This check comes first, because a rollback does not undo a change of the floor's sequence.
@@ -286,7 +292,21 @@ async fn write_metadata(
     if from != to && client.execute(&sql.set_resets, &[&to, &from]).await? == 0 {
         return Ok(false);
     }
+    // Comes before the other statements, so that an `adopt` waits for a step of the counter.
+    let is_step = matches!(accepted, Some(Request::Counter(_)));
+    if is_step || metadata.counter != before.counter {
+        let (to, from) = (encode_counter(metadata.counter), encode_counter(before.counter));
+        if client.execute(&sql.set_counter, &[&to, &is_step.then_some(from)]).await? == 0 {
+            return Ok(false);
+        }
+    }
+    if *skips_revisions || base.is_restored && accepted.is_some() {
+        client.execute(&sql.after_restore, &[]).await?;
+    }
     match accepted {
+        Some(Request::Counter(change)) if change.to.is_none() => {
+            client.execute(&sql.unbind, &[]).await?;
+        }
         // A repeated `adopt` rewrites the unchanged row, because a commit waits for the standby
         // only if it has written something.
         Some(Request::Adopt { .. }) => {
@@ -297,9 +317,6 @@ async fn write_metadata(
             }
             if metadata.floor != before.floor {
                 client.execute(&sql.raise_floor, &[&signed(metadata.floor.get())]).await?;
-            }
-            if base.is_restored {
-                client.execute(&sql.after_restore, &[]).await?;
             }
             client.execute(&sql.bind, &[allow_unreplicated]).await?;
         }

@@ -33,16 +33,17 @@ use leasehold_api::Problem;
 use leasehold_disk::Location;
 use leasehold_limits::table::{STORE_READS_WAITING, STORE_RESOURCES};
 use leasehold_limits::{FairSemaphore, Limit};
-use leasehold_types::{ClusterId, Fault, Source, StoreRefusal};
+use leasehold_types::{ClusterId, Fault, FencingToken, Source, StoreRefusal};
 use parking_lot::RwLock;
 use redb::Database;
 
+use crate::engine::activity::Activity;
 use crate::engine::health::Health;
 use crate::engine::queue::{self, PendingOutcome, StreamState};
 use crate::engine::{Backup, Counters, Engine, Lookup};
 use crate::execution::Execution;
 use crate::fault::StorageFault;
-use crate::rules::{Query, Request, WriteResult};
+use crate::rules::{Metadata, Query, Request, WriteResult};
 use backups::Backups;
 use reserve::Reserve;
 use snapshot::Snapshot;
@@ -59,6 +60,7 @@ pub(crate) struct Redb {
     resources_max: usize,
     reserve: Arc<Reserve>,
     backups: Arc<Backups>,
+    activity: Arc<Activity>,
     queue: queue::Sender,
     reader: Arc<Reader>,
 }
@@ -81,9 +83,10 @@ impl Redb {
             health: health.clone(),
             execution: execution.clone(),
         });
-        let (queue, jobs) = queue::channel(queue_max, health);
+        let ((queue, jobs), activity) =
+            (queue::channel(queue_max, health), storage.activity.clone());
         Writer { storage, queue: jobs }.start(execution)?;
-        Ok(Self { store_id, resources_max, reserve, backups, queue, reader })
+        Ok(Self { store_id, resources_max, reserve, backups, activity, queue, reader })
     }
 }
 
@@ -124,6 +127,24 @@ impl Engine for Redb {
             self.reserve.check_room()?;
         }
         Ok(cluster_id)
+    }
+
+    async fn observe(&self) -> Result<Metadata, Problem> {
+        Ok(self.reader.run(Source::NODE, |database| Snapshot::take(database)?.metadata()).await?)
+    }
+
+    fn activity(&self) -> &Activity {
+        &self.activity
+    }
+
+    async fn next_unused_mark(
+        &self,
+        after: String,
+        floor: FencingToken,
+    ) -> Result<Option<String>, Fault> {
+        let find =
+            move |database: &_| Snapshot::take(database)?.next_unused_mark(&after, floor.get());
+        self.reader.run(Source::NODE, find).await
     }
 
     async fn limits(&self) -> Vec<(Limit, usize)> {

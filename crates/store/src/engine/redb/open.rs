@@ -25,6 +25,7 @@ use super::usage::{Creators, Usage};
 use super::verify::{builder, check_last_commit, open_file, recover};
 use super::wal::Wal;
 use crate::fault::StorageFault;
+use crate::rules::skip_revisions;
 
 /// The settings of [`crate::Config`] that only this engine uses.
 #[derive(Clone, Debug)]
@@ -137,6 +138,7 @@ fn prepare(
         store_id,
         commits,
         reserve: file.reserve,
+        activity: Arc::default(),
         creators,
         marker: None,
         usage,
@@ -174,6 +176,13 @@ fn raise_floor(
             "the setting `floor` is ignored, because the stored floor is higher; if that one was \
              mistyped, run `leasehold data lower-floor`"
         );
+    }
+    let revision = read_number(&numbers, number::REVISION)?;
+    if configured > stored && revision > 0 {
+        // An operator raises the floor after the database has lost writes.
+        let skipped = skip_revisions(revision, getrandom::u64().map_err(StorageFault::Random)?);
+        numbers.insert(number::FIRST_REVISION, skipped)?;
+        numbers.insert(number::REVISION, skipped)?;
     }
     numbers.insert(number::FLOOR, stored.raised_to(configured).get())?;
     Ok(())

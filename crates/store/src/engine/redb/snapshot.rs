@@ -9,11 +9,13 @@ use redb::{Database, ReadOnlyTable, ReadTransaction, ReadableDatabase, ReadableT
 
 use super::tables::{
     FLOORS, MARKS, MarkRow, NAMES, NUMBERS, PIECES, VALUES, ValueKey, ValueRow, number,
-    read_metadata, read_number, read_prefix_floor, read_record,
+    read_metadata, read_number, read_prefix_floor, read_record, rows_of,
 };
 use crate::engine::{Counters, Lookup};
 use crate::fault::StorageFault;
-use crate::rules::{BackupEntry, Decision, Effect, Entry, Page, Query, check_cluster, decide};
+use crate::rules::{
+    BackupEntry, Decision, Effect, Entry, Metadata, Page, Query, check_cluster, decide,
+};
 
 /// The size at which a part of a backup ends.
 const PART_BYTES: usize = 1 << 20;
@@ -43,6 +45,27 @@ impl Snapshot {
         })
     }
 
+    pub(super) fn metadata(&self) -> Result<Metadata, StorageFault> {
+        read_metadata(&self.numbers, &self.names, &self.marks)
+    }
+
+    /// See [`Engine::next_unused_mark`](crate::engine::Engine::next_unused_mark).
+    pub(super) fn next_unused_mark(
+        &self,
+        after: &str,
+        floor: u64,
+    ) -> Result<Option<String>, StorageFault> {
+        for row in self.marks.range::<&str>((Excluded(after), Unbounded))? {
+            let (resource, mark) = row?;
+            if mark.value().0 < floor
+                && rows_of(&self.values, resource.value())?.next().transpose()?.is_none()
+            {
+                return Ok(Some(resource.value().to_owned()));
+            }
+        }
+        Ok(None)
+    }
+
     /// Checks the token and the cluster id of a query, then reads. A token that equals the
     /// high-water mark does not need an fsync.
     pub(super) fn look_up(
@@ -50,7 +73,7 @@ impl Snapshot {
         query: &Query,
         resources_max: usize,
     ) -> Result<Result<Lookup, StoreRefusal>, StorageFault> {
-        let metadata = read_metadata(&self.numbers, &self.names, &self.marks)?;
+        let metadata = self.metadata()?;
         let record = read_record(&self.marks, query.resource.as_str())?;
         if let Err(other) = check_cluster(metadata.cluster_id.as_ref(), query.cluster_id.as_ref()) {
             return Ok(Err(other));
@@ -107,7 +130,7 @@ impl Snapshot {
     }
 
     pub(crate) fn counters(&self) -> Result<Counters, StorageFault> {
-        let metadata = read_metadata(&self.numbers, &self.names, &self.marks)?;
+        let metadata = self.metadata()?;
         Ok(Counters {
             cluster_id: metadata.cluster_id,
             floor: metadata.floor,
@@ -120,6 +143,7 @@ impl Snapshot {
             store_id: read_number(&self.numbers, number::STORE_ID)?,
             commits: read_number(&self.numbers, number::COMMITS)?,
             restore: metadata.restore,
+            counter: metadata.counter,
         })
     }
 

@@ -15,6 +15,7 @@ use super::reserve::Reserve;
 use super::transaction::Transaction;
 use super::usage::{Creators, Usage};
 use super::wal::Wal;
+use crate::engine::activity::Activity;
 use crate::fault::StorageFault;
 
 #[derive(Debug)]
@@ -30,6 +31,7 @@ pub(crate) struct Storage {
     pub(crate) store_id: u64,
     pub(crate) commits: u64,
     pub(crate) reserve: Arc<Reserve>,
+    pub(super) activity: Arc<Activity>,
     pub(super) wal: Wal,
     pub(super) creators: Creators,
     /// `None` for a database that is not a file.
@@ -55,7 +57,7 @@ impl Storage {
         let mut open = Transaction::open(&txn, &mut self.creators, &self.reserve, usage)?;
         let filled = reading(|| fill(&mut open))?;
         self.may_shrink |= open.has_deleted;
-        let rows = open.encode(&mut self.wal)?;
+        let (rows, marks_created) = (open.encode(&mut self.wal)?, open.marks_created());
         match open.finish()? {
             None => txn.abort()?,
             Some(commits) => {
@@ -66,6 +68,7 @@ impl Storage {
                     None => checkpoint(txn).map(|()| self.wal.clear())?,
                 }
                 self.commits = commits;
+                marks_created.into_iter().for_each(|count| self.activity.record(count));
                 self.may_shrink |= self.backups.limit();
                 if let Some(marker) = &mut self.marker {
                     self.reserve.write(|| marker.record(self.store_id, commits))?;

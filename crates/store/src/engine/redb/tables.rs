@@ -26,7 +26,7 @@ use redb::{Range, ReadableTable, Table, TableDefinition, WriteTransaction};
 use crate::engine::group::{Base, Value};
 use crate::fault::StorageFault;
 use crate::rules::mutations::ValueStat;
-use crate::rules::{Metadata, Record, RestoreProgress};
+use crate::rules::{Counter, Metadata, Record, RestoreProgress};
 
 /// The version of this layout. The store refuses to open a database with a later version.
 pub(crate) const FORMAT: u64 = 5;
@@ -77,6 +77,10 @@ pub(crate) mod number {
     pub(crate) const RESTORE_ID: &str = "restore_id";
     /// The sequence of that restore's last step, while it is unfinished.
     pub(crate) const RESTORE_SEQUENCE: &str = "restore_sequence";
+    /// The id of the counter that the cluster keeps too. 0 stands for [`STORE_ID`].
+    pub(crate) const COUNTER_ID: &str = "counter_id";
+    pub(crate) const COUNTER_COUNT: &str = "counter_count";
+    pub(crate) const COUNTER_VALUE: &str = "counter_value";
 }
 
 /// Keys of the `names` table.
@@ -194,7 +198,15 @@ pub(super) fn read_metadata(
     marks: &impl ReadableTable<&'static str, MarkRow>,
 ) -> Result<Metadata, StorageFault> {
     let cluster_id = names.get(name::CLUSTER_ID)?.map(|id| ClusterId::new(id.value()));
+    let id = match read_number(numbers, number::COUNTER_ID)? {
+        0 => read_number(numbers, number::STORE_ID)?,
+        id => id,
+    };
+    let count = read_number(numbers, number::COUNTER_COUNT)?;
     Ok(Metadata {
+        counter: Counter { id, count, value: read_number(numbers, number::COUNTER_VALUE)? },
+        // The files cannot go back while this process has them open.
+        run: 0,
         restore: RestoreProgress {
             id: read_number(numbers, number::RESTORE_ID)?,
             sequence: read_number(numbers, number::RESTORE_SEQUENCE)?,

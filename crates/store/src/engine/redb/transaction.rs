@@ -15,7 +15,7 @@ use super::wal::{RECORD_BYTES_MAX, Wal};
 use crate::engine::group::{Group, Value};
 use crate::fault::StorageFault;
 use crate::rules::mutations::ValueStat;
-use crate::rules::{Decision, Metadata, Outcome, Record, Request};
+use crate::rules::{Decision, Metadata, Outcome, Record, Request, skip_revisions};
 
 /// A request with more mutations than this bypasses the write-ahead log and forces a checkpoint.
 const LOGGED_MUTATIONS_MAX: usize = 8;
@@ -43,6 +43,7 @@ pub(crate) struct Transaction<'txn> {
     /// Whether a request was admitted although the disk is full. It must be the transaction's last
     /// request.
     pub(super) is_full: bool,
+    marks_created: u64,
     creators: &'txn mut Creators,
     usage: Option<(&'txn mut Usage, Table<'txn, &'static str, OwnerRow>)>,
 }
@@ -67,6 +68,7 @@ impl<'txn> Transaction<'txn> {
             has_changed_tables: false,
             has_deleted: false,
             is_full: false,
+            marks_created: 0,
             creators,
             usage,
         })
@@ -75,6 +77,11 @@ impl<'txn> Transaction<'txn> {
     /// Total size of the values that the commit will write, in bytes.
     pub(crate) fn bytes(&self) -> u64 {
         self.group.bytes
+    }
+
+    /// The number of new high-water marks. `None` if no mark or value has changed.
+    pub(super) fn marks_created(&self) -> Option<u64> {
+        (!self.group.records.is_empty()).then_some(self.marks_created)
     }
 
     /// Applies a request, if the rules, the disk and the client's limits allow it. All three are
@@ -114,7 +121,15 @@ impl<'txn> Transaction<'txn> {
             record.creator = caller.number();
             self.creators.count(record.creator);
         }
+        self.marks_created += u64::from(is_new);
         let outcome = self.group.apply(request, effect);
+        if std::mem::take(&mut self.group.skips_revisions) {
+            let Group { base, metadata, writes, .. } = &mut self.group;
+            let revision = read_number(&base.numbers, number::REVISION)?;
+            let random = metadata.counter.id ^ metadata.counter.value;
+            metadata.first_revision =
+                skip_revisions(revision.max(metadata.first_revision) + *writes, random);
+        }
         if let Request::Prune(step, result) = request {
             let (pruned, has_changed) = prune(&mut self.group, self.creators, step)?;
             self.has_changed_tables |= has_changed;
@@ -211,6 +226,9 @@ fn write(group: Group<Tables<'_>>, has_changed_tables: bool) -> Result<Option<u6
         numbers.insert(number::MARK_RESETS, metadata.resets)?;
         numbers.insert(number::RESTORE_ID, metadata.restore.id)?;
         numbers.insert(number::RESTORE_SEQUENCE, metadata.restore.sequence)?;
+        numbers.insert(number::COUNTER_ID, metadata.counter.id)?;
+        numbers.insert(number::COUNTER_COUNT, metadata.counter.count)?;
+        numbers.insert(number::COUNTER_VALUE, metadata.counter.value)?;
         match metadata.cluster_id {
             Some(id) => names.insert(name::CLUSTER_ID, id.as_str())?,
             None => names.remove(name::CLUSTER_ID)?,
@@ -230,7 +248,7 @@ fn write(group: Group<Tables<'_>>, has_changed_tables: bool) -> Result<Option<u6
         // fail, because its floor must be above that token.
         highest = marks.iter()?.try_fold(0, |it, row| row.map(|row| row.1.value().0.max(it)))?;
     }
-    let revision = read_number(&numbers, number::REVISION)? + writes;
+    let revision = read_number(&numbers, number::REVISION)?.max(metadata.first_revision) + writes;
     let commits = read_number(&numbers, number::COMMITS)?.checked_add(1);
     let commits = commits.ok_or(StorageFault::Exhausted(number::COMMITS))?;
     numbers.insert(number::COMMITS, commits)?;
