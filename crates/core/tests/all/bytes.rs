@@ -518,6 +518,7 @@ fn commands_are_refused_when_tokens_are_exhausted_even_at_revision_zero() {
     let largest = hex("00 00 ffffffffffffffffff01 00 00 00 00");
     let snapshot = [&fresh[..settings_end], &largest].concat();
     let state = LeaseState::restore(&snapshot).expect("a state with all tokens issued");
+    let snapshot = state.clone().with_version(DataVersion::NEWEST).snapshot();
     let state = check_from(state, &[(0, &[acquire("ann"), PULSE], &["COUNTER_EXHAUSTED"; 2])]);
     assert_eq!(state.snapshot(), snapshot);
 }

@@ -218,7 +218,7 @@ pub(crate) fn note(text: &str) -> Note {
     Note::new(text).expect("a note")
 }
 
-fn request(who: &str) -> RequestId {
+pub(crate) fn request(who: &str) -> RequestId {
     let mut bytes = [b' '; 16];
     bytes[..who.len()].copy_from_slice(who.as_bytes());
     RequestId::from_bytes(bytes)
