@@ -282,8 +282,9 @@ class Cluster(Client):
     def __init__(self, directory, binary=LEASEHOLD, settings="", with_store=False):
         self.directory, self.settings = directory, settings
         self.nodes = [self.new_node(f"node-{number}").start(binary) for number in (1, 2, 3)]
-        self.stores = [Daemon(directory, "store", "store", "").start(binary)] if with_store else []
-        super().__init__([node.address for node in self.nodes], self.stores[0].address if with_store else None, binary)
+        endpoints = [node.address for node in self.nodes]
+        self.stores = [Daemon(directory, "store", "store", "").start(binary, LEASEHOLD_ENDPOINTS=",".join(endpoints))] if with_store else []
+        super().__init__(endpoints, self.stores[0].address if with_store else None, binary)
         self.run("cluster", "--timeout", f"{TIMEOUT}s", "init", "--skip-wait", "--grace-period=0s", *self.endpoints)
         wait_for(lambda: self.attempt("status").returncode == 0, "a cluster that serves", *self.processes)
 
