@@ -2365,9 +2365,9 @@ pub struct PollResponse {
     /// Absent if the cluster does not know this counter.
     #[prost(message, optional, tag = "3")]
     pub counter: ::core::option::Option<StoreCounter>,
-    /// The cluster's revision. It decreases only if the cluster went back.
+    /// The lease time of the last applied entry. It decreases only if the cluster went back.
     #[prost(uint64, tag = "4")]
-    pub revision: u64,
+    pub lease_time_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListTokensRequest {

@@ -40,12 +40,12 @@ impl Call for pb::PollRequest {
     async fn serve(self, pipeline: &Arc<Pipeline>, _: Context) -> Result<Self::Response, Problem> {
         let poll = move |state: &LeaseState| {
             let counter = state.store_counters().get(&self.counter_id).map(counter_to_wire);
-            (counter, state.next_token().get(), state.revision().0, state.proof_epoch())
+            (counter, state.next_token().get(), state.now().0, state.proof_epoch())
         };
-        let (counter, next_token, revision, epoch) = read(pipeline, poll).await?;
+        let (counter, next_token, lease_time_ms, epoch) = read(pipeline, poll).await?;
         let key =
             pipeline.prover.key_bytes(epoch).ok_or(Fault::NoLeader { leader_address: None })?;
-        Ok(pb::PollResponse { next_token, proof_key: key.to_vec().into(), counter, revision })
+        Ok(pb::PollResponse { next_token, proof_key: key.to_vec().into(), counter, lease_time_ms })
     }
 }
 

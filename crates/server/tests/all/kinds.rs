@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::common::*;
 use crate::session::Session;
-use leasehold_access::{Grant, GrantKeys};
+use leasehold_access::Grant;
 use leasehold_api::claim_id;
 use leasehold_api::pb::admin::v1::admin_service_client::AdminServiceClient;
 use leasehold_api::pb::admin::v1::{self as admin, ClaimRecord, ClaimState, ForceReleaseRequest};
@@ -14,7 +14,6 @@ use pb::session_request::Command;
 use pb::session_response::Message;
 use pb::{EventKind, LeaseKind, claim::State};
 
-const GRANT_KEY: &[u8] = &[b'a'; 64];
 const LONG_TTL: Duration = Duration::from_secs(1_800);
 const TTL_IN_QUEUE: Duration = Duration::from_secs(30);
 
@@ -77,7 +76,7 @@ async fn history(cluster: &Cluster, prefix: &str) -> admin::HistoryResponse {
     history
 }
 
-async fn follow(cluster: &Cluster, cluster_id: &str, case: Case) {
+async fn follow(cluster: &Cluster, case: Case) {
     let Case { kind, in_session, waits, end, work_stopped } = case;
     let (resource, holder, mut client) = (format!("{case:?}"), "ann".to_owned(), cluster.lease(0));
     let watch = pb::WatchRequest { prefix: resource.clone(), after_revision: None, exact: true };
@@ -139,8 +138,7 @@ async fn follow(cluster: &Cluster, cluster_id: &str, case: Case) {
     let Some(State::Lease(held)) = &renewed else { panic!("{case:?}") };
     let token = held.token;
     let fenced_as = slot.map(|slot| format!("{resource}#{slot}"));
-    let proof = GrantKeys::read(GRANT_KEY).unwrap().prove(&Grant {
-        cluster_id,
+    let proof = cluster.proof_key().await.prove(&Grant {
         resource: fenced_as.as_ref().unwrap_or(&resource),
         token,
         is_shared: case.kind == LeaseKind::Shared,
@@ -301,8 +299,7 @@ async fn check_crowded_resource(cluster: &Cluster) {
 
 #[tokio::test]
 async fn every_response_and_event_includes_the_lease_options() {
-    let mut cluster = Cluster::start_with_grant_key(GRANT_KEY).await;
-    let id = cluster.status(0).await.expect("a status").cluster_id;
+    let mut cluster = Cluster::start(1).await;
     let mut cases = Vec::new();
     for kind in [LeaseKind::Exclusive, LeaseKind::Shared, LeaseKind::Slot] {
         for end in [End::Release, End::Cancel, End::Force] {
@@ -316,7 +313,7 @@ async fn every_response_and_event_includes_the_lease_options() {
     }
     // The token of a shared lease does not identify a single reader.
     cases.retain(|case| (case.kind, case.end) != (LeaseKind::Shared, End::Release));
-    futures_util::future::join_all(cases.into_iter().map(|case| follow(&cluster, &id, case))).await;
+    futures_util::future::join_all(cases.into_iter().map(|case| follow(&cluster, case))).await;
     check_crowded_resource(&cluster).await;
 
     let before = history(&cluster, "").await;

@@ -286,7 +286,9 @@ async fn a_waiting_claim_gets_an_immediate_response_and_then_grant_and_end_event
     let event = session.next_pushed_event().await;
     assert_eq!((event.kind(), &event.request_id), (pb::EventKind::Granted, &request.request_id));
     assert!(event.token > held.token);
-    assert_eq!(event.proof.as_deref(), Some(&[][..]), "this cluster has no keys");
+    let grant = leasehold_access::Grant { resource: "r", token: event.token, is_shared: false };
+    let proof = cluster.proof_key().await.prove(&grant);
+    assert_eq!(event.proof.as_deref(), Some(&proof.as_bytes()[..]));
     // The lease expires because the test does not renew it.
     let end = session.next_pushed_event().await;
     assert_eq!((end.kind(), end.token), (pb::EventKind::Expired, event.token));

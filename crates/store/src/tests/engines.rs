@@ -6,6 +6,7 @@ use tokio::runtime::Runtime;
 
 use super::model::{Model, group, later};
 use super::*;
+use crate::rules::{Counter, CounterChange};
 
 /// Groups of random requests. Each group is queued at once.
 fn scenario() -> impl Strategy<Value = Vec<Vec<Request>>> {
@@ -92,6 +93,37 @@ async fn assert_matches_model(store: &Store, scenario: Vec<Vec<Request>>) {
     }
 }
 
+/// Takes the counter through a step, a lost race, an accepted loss and an unbinding.
+async fn assert_counter_changes_by_compare_and_swap(store: &Store) {
+    let apply = async |request| store.engine.apply(Source::NODE, request).await;
+    let observe = async || store.engine.observe().await.expect("reads");
+    let change = async |from, to, skips_revisions| {
+        let cluster_id = ClusterId::new("home").expect("a good id");
+        apply(Request::Counter(CounterChange { cluster_id, from, to, skips_revisions })).await
+    };
+    let revision = async || apply(write("r", 1, 0, [put("k", "v")])).await.map(|it| it.revision);
+    let first = observe().await.counter;
+    let [second, third] = [1, 2].map(|count| Counter { count, value: u64::MAX - count, ..first });
+    assert_eq!(revision().await, Ok(1));
+    change(first, Some(second), false).await.expect("the counter is as expected");
+    for to in [Some(third), None] {
+        assert_eq!(change(first, to, false).await, Err(StoreRefusal::WrongDatabase.into()));
+    }
+    assert_eq!((observe().await.counter, revision().await), (second, Ok(2)));
+    change(second, Some(third), true).await.expect("the counter is as expected");
+    assert!(revision().await.expect("writes") > 1 << 40, "lost versions are not used again");
+    assert_eq!(store.counters().await.expect("reads").keys, 1, "the counter is no key");
+    change(third, None, false).await.expect("the counter is as expected");
+    assert_eq!(revision().await, Err(StoreRefusal::Unbound.into()));
+}
+
+#[tokio::test]
+async fn the_counter_changes_only_by_compare_and_swap() {
+    let store = start(new_store().1, 100);
+    assert_counter_changes_by_compare_and_swap(&store).await;
+    store.stop().await.expect("closes");
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(60))]
 
@@ -159,13 +191,13 @@ mod postgres {
         });
     }
 
-    fn run(scenario: Vec<Vec<Request>>) {
+    fn run(check: impl AsyncFnOnce(&Store)) {
         let _guard = DATABASE.lock();
         Runtime::new().expect("starts").block_on(async {
             let database = database();
             empty(&database).await;
             let store = Store::connect(&database, &Config::default()).await.expect("connects");
-            assert_matches_model(&store, scenario).await;
+            check(&store).await;
             store.stop().await.expect("stops");
         });
     }
@@ -173,7 +205,13 @@ mod postgres {
     #[test]
     #[ignore = "needs PostgreSQL: tests/run.py postgresql"]
     fn nested_prunes_match_the_model() {
-        run(nested_prunes());
+        run(async |store| assert_matches_model(store, nested_prunes()).await);
+    }
+
+    #[test]
+    #[ignore = "needs PostgreSQL: tests/run.py postgresql"]
+    fn the_counter_changes_only_by_compare_and_swap() {
+        run(assert_counter_changes_by_compare_and_swap);
     }
 
     proptest! {
@@ -182,7 +220,7 @@ mod postgres {
         #[test]
         #[ignore = "needs PostgreSQL: tests/run.py postgresql"]
         fn the_postgresql_engine_matches_the_model(scenario in scenario()) {
-            run(scenario);
+            run(async |store| assert_matches_model(store, scenario).await);
         }
     }
 }

@@ -35,7 +35,7 @@ use crate::engine::redb::open_error::OpenError;
 use crate::engine::redb::snapshot::Snapshot;
 use crate::engine::redb::storage::Storage;
 use crate::execution::Execution;
-use crate::rules::{Entry, Query};
+use crate::rules::{Confirmation, Entry, Query};
 use crate::rules::{Outcome, Prune, Request, Reset, WriteResult};
 use crate::store::Store;
 use backend::Backend;
@@ -141,24 +141,28 @@ pub(crate) fn write<const N: usize>(
     sequence: u64,
     mutations: [CheckedMutation; N],
 ) -> Request {
-    Request::Write(CheckedWrite {
+    let write = CheckedWrite {
         unchanged_since: None,
         resource: ResourceName::new(resource).expect("tests use good names"),
         token: token(presented),
         sequence,
         mutations: mutations.into(),
         cluster_id: None,
-    })
+    };
+    Request::Write(write, Confirmation::Unneeded)
 }
 
 fn raise(resource: &str, presented: u64) -> Request {
-    Request::Raise { resource: resource.into(), token: token(presented), cluster_id: None }
+    let (resource, confirmation) = (resource.into(), Confirmation::Unneeded);
+    Request::Raise { resource, token: token(presented), cluster_id: None, confirmation }
 }
 
 fn adopt(id: &str, first_token: u64) -> Request {
     Request::Adopt {
         cluster_id: ClusterId::new(id).expect("a good id"),
         first_token: token(first_token),
+        counter_id: first_token,
+        is_new_cluster: true,
     }
 }
 
@@ -181,13 +185,13 @@ fn lower_floor(from: u64, to: u64, resets: u64) -> Request {
 
 fn from_cluster(id: &str, mut request: Request) -> Request {
     match &mut request {
-        Request::Write(CheckedWrite { cluster_id, .. }) | Request::Raise { cluster_id, .. } => {
+        Request::Write(CheckedWrite { cluster_id, .. }, _) | Request::Raise { cluster_id, .. } => {
             *cluster_id = ClusterId::new(id).ok();
         }
         Request::Adopt { cluster_id, .. } | Request::Prune(Prune { cluster_id, .. }, _) => {
             *cluster_id = ClusterId::new(id).expect("a good id")
         }
-        Request::Reset(_) | Request::LowerFloor(_) | Request::Restore(_) => {}
+        Request::Reset(_) | Request::LowerFloor(_) | Request::Restore(_) | Request::Counter(_) => {}
     }
     request
 }

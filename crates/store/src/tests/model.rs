@@ -96,19 +96,19 @@ impl Model {
 
     pub(super) fn apply(&mut self, request: &Request) -> Outcome {
         let (name, presented, sequence, mutations, cluster_id) = match request {
-            Request::Write(w) => {
+            Request::Write(w, _) => {
                 let mutations = Some(&w.mutations[..]);
                 (w.resource.as_str(), w.token.get(), w.sequence, mutations, &w.cluster_id)
             }
-            Request::Raise { resource, token, cluster_id } => {
+            Request::Raise { resource, token, cluster_id, .. } => {
                 (resource.as_str(), token.get(), 0, None, cluster_id)
             }
-            Request::Adopt { cluster_id, first_token } => {
+            Request::Adopt { cluster_id, first_token, .. } => {
                 self.cluster_id = Some(cluster_id.clone());
                 self.floors.push((String::new(), first_token.get()));
                 return Ok(WriteResult { mark: Mark::NONE, revision: 0 });
             }
-            Request::Restore(_) => unreachable!("restores have a test of their own"),
+            Request::Restore(_) | Request::Counter(_) => unreachable!("it has tests of its own"),
             Request::Reset(reset) => return self.reset(reset),
             Request::LowerFloor(lower) => return self.lower_floor(lower),
             Request::Prune(step, _) => {
@@ -144,8 +144,26 @@ impl Model {
                 _ => Err(StoreRefusal::StaleSequence { sequence, mark_token, mark_sequence }),
             };
         }
+        if let Request::Write(_, confirmation) | Request::Raise { confirmation, .. } = request
+            && *confirmation != Confirmation::Unneeded
+        {
+            return stale_token(presented, mark_token, mark_sequence);
+        }
         let mut after = known;
         after.revision = after.revision.max(self.first_revision);
+        if let Request::Write(CheckedWrite { unchanged_since: Some(since), mutations, .. }, _) =
+            request
+        {
+            // A missing key may have been deleted by the last write.
+            let changed_at = |it: &CheckedMutation| match (after.values.get(&it.key), &it.kind) {
+                (Some(value), _) => value.0,
+                (None, MutationKind::Delete) => 0,
+                (None, _) => after.revision,
+            };
+            if mutations.iter().any(|it| changed_at(it) > *since) {
+                return Err(StoreRefusal::ConcurrentWrite { revision: after.revision });
+            }
+        }
         if presented > mark_token {
             (after.token, after.sequence, after.outcome) = (presented, 0, None);
         }
@@ -282,13 +300,27 @@ fn request() -> impl Strategy<Value = Request> {
     let resource = prop::sample::select(vec!["r", "r/1", "s"]);
     let cluster = prop::sample::select(vec![None, None, None, Some("home"), Some("away")]);
     let mutations = prop::collection::vec(mutation(), 0..4);
-    (resource, 1..6_u64, 0..4_u64, mutations, cluster, 0..32).prop_map(
-        |(resource, token, sequence, mutations, cluster, kind)| {
+    // No engine is in run 1, so this confirmation is from another run.
+    let confirmation = prop_oneof![
+        8 => Just(Confirmation::Unneeded),
+        1 => Just(Confirmation::Missing),
+        1 => Just(Confirmation::InRun(1)),
+    ];
+    let guards = (confirmation, prop::option::weighted(0.3, 0..6_u64));
+    (resource, 1..6_u64, 0..4_u64, mutations, cluster, 0..32, guards).prop_map(
+        |(resource, token, sequence, mutations, cluster, kind, (confirmation, since))| {
+            let unchanged_since = since.filter(|_| sequence == 0);
             let request = match (kind, write(resource, token, sequence, [])) {
-                (0..4, _) => raise(resource, token),
+                (0..4, _) => {
+                    let (resource, token) = (resource.into(), super::token(token));
+                    Request::Raise { resource, token, cluster_id: None, confirmation }
+                }
                 (4, _) => adopt("home", token),
                 (5..8, _) => reset(resource, (token + 1, sequence), token, sequence % 3),
-                (_, Request::Write(empty)) => Request::Write(CheckedWrite { mutations, ..empty }),
+                (_, Request::Write(empty, _)) => Request::Write(
+                    CheckedWrite { mutations, unchanged_since, ..empty },
+                    confirmation,
+                ),
                 (_, other) => other,
             };
             match cluster {
@@ -314,19 +346,22 @@ pub(super) fn group(most: usize) -> impl Strategy<Value = Vec<Request>> {
 pub(super) fn later(request: &Request, by: usize) -> Request {
     let later = |old: FencingToken| token(old.get() + by as u64);
     match request.clone() {
-        Request::Write(write) => {
-            Request::Write(CheckedWrite { token: later(write.token), ..write })
+        Request::Write(write, confirmation) => {
+            Request::Write(CheckedWrite { token: later(write.token), ..write }, confirmation)
         }
-        Request::Raise { resource, token, cluster_id } => {
-            Request::Raise { resource, token: later(token), cluster_id }
+        Request::Raise { resource, token, cluster_id, confirmation } => {
+            Request::Raise { resource, token: later(token), cluster_id, confirmation }
         }
-        Request::Adopt { cluster_id, first_token } => {
-            Request::Adopt { cluster_id, first_token: later(first_token) }
-        }
+        Request::Adopt { cluster_id, first_token, counter_id, is_new_cluster } => Request::Adopt {
+            cluster_id,
+            first_token: later(first_token),
+            counter_id,
+            is_new_cluster,
+        },
         Request::Prune(step, _) => {
             Request::Prune(Prune { floor: later(step.floor), ..step }, Default::default())
         }
-        restore @ Request::Restore(_) => restore,
+        other @ (Request::Restore(_) | Request::Counter(_)) => other,
         Request::LowerFloor(lower) => {
             Request::LowerFloor(LowerFloor { to: later(lower.to), ..lower })
         }

@@ -28,8 +28,8 @@ enum PollError {
 
 pub(super) struct Poller {
     witness: Arc<Witness>,
-    /// The client for the cluster that the store was last bound to, and that cluster's highest
-    /// revision so far.
+    /// The client for the cluster that the store was last bound to, and that cluster's lease
+    /// time at the last poll.
     cluster: Option<(Cluster, u64)>,
     /// The run and the counter that the cluster has last agreed with.
     agreed: Option<(u64, Counter)>,
@@ -144,14 +144,17 @@ impl Poller {
         id: &ClusterId,
         counter_id: u64,
     ) -> Result<(Cluster, pb::PollResponse), leasehold_client::Error> {
-        let (cluster, revision) = match self.cluster.as_mut().filter(|it| it.0.id == *id) {
+        let (cluster, lease_time_ms) = match self.cluster.as_mut().filter(|it| it.0.id == *id) {
             Some(known) => known,
             None => self.cluster.insert((Cluster::new(&self.witness.config, id.clone())?, 0)),
         };
         let sent = self.witness.runtime().now();
         let answer = cluster.poll(counter_id).await?;
         self.witness.record_contact(sent);
-        if std::mem::replace(revision, answer.revision) > answer.revision {
+        let agreed = self.agreed.map(|it| it.1).filter(|it| it.id == counter_id);
+        if std::mem::replace(lease_time_ms, answer.lease_time_ms) > answer.lease_time_ms
+            || agreed.is_some_and(|agreed| answer.counter.is_none_or(|it| it.count < agreed.count))
+        {
             self.witness.record_cluster_went_back();
         }
         Ok((cluster.clone(), answer))

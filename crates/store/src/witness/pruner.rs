@@ -7,6 +7,7 @@
 //! names of old leases.
 
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use leasehold_types::{ClusterId, FencingToken, Source};
 
@@ -18,6 +19,9 @@ use crate::rules::{Prune, PruneResult, Request};
 const MARKS_MIN: u64 = 1_000;
 /// After a prune that has deleted nothing, the pruner pauses for this multiple of its duration.
 const PAUSE_FACTOR: u32 = 10;
+
+/// How often the pruner counts the marks, to notice those that `leasehold.fence` has created.
+const COUNT_INTERVAL: Duration = Duration::from_secs(3_600);
 
 /// The state between two prunes.
 #[derive(Default)]
@@ -38,26 +42,49 @@ pub(super) async fn run(witness: &Witness) {
         witness.runtime().sleep(POLL_INTERVAL).await;
     };
     let marks_max = (witness.store.marks_per_client_max as u64 / 8).max(1);
-    let mut marks = MARKS_MIN.min(marks_max).saturating_sub(earlier);
+    let (mut kept, mut marks) = (earlier, MARKS_MIN.min(marks_max).saturating_sub(earlier));
     loop {
-        activity.wait_for_marks(marks).await;
+        tokio::select! {
+            biased;
+            () = activity.wait_for_marks(marks) => {}
+            () = wait_for_count(witness, kept + marks) => {}
+        }
         activity.begin_prune();
         let began = witness.runtime().now();
-        let (deleted, work) = pruner.prune(witness).await.unwrap_or_else(|error| {
+        let pruned = pruner.prune(witness).await.unwrap_or_else(|error| {
             tracing::warn!(%error, "marks were not pruned");
-            (0, 0)
+            Pruned { deleted: 0, kept, leases: 0 }
         });
+        kept = pruned.kept;
         // In proportion to what a prune must read, so that its cost for each mark is constant.
-        marks = work.max(MARKS_MIN).min(marks_max);
-        if deleted == 0 {
+        marks = pruned.leases.max(kept / 4).max(MARKS_MIN).min(marks_max);
+        if pruned.deleted == 0 {
             witness.runtime().sleep((witness.runtime().now() - began) * PAUSE_FACTOR).await;
         }
     }
 }
 
+/// Waits until the database has this many marks.
+async fn wait_for_count(witness: &Witness, marks: u64) {
+    loop {
+        witness.runtime().sleep(COUNT_INTERVAL).await;
+        match witness.store.counters().await {
+            Ok(counters) if counters.resources >= marks => return,
+            Ok(_) => {}
+            Err(error) => tracing::debug!(%error, "cannot count the marks"),
+        }
+    }
+}
+
+/// The numbers of marks after a prune, and of the resources with live leases.
+struct Pruned {
+    deleted: u64,
+    kept: u64,
+    leases: u64,
+}
+
 impl Pruner {
-    /// Returns the number of deleted marks, and how many new ones are worth the next prune.
-    async fn prune(&mut self, witness: &Witness) -> Result<(u64, u64), AnyError> {
+    async fn prune(&mut self, witness: &Witness) -> Result<Pruned, AnyError> {
         let (run, engine) = (witness.run().await?, &witness.store.engine);
         let cluster_id = &run.cluster.id;
         // Read before the list, because the list can miss a lease that is granted meanwhile.
@@ -91,7 +118,7 @@ impl Pruner {
         }
         let kept = witness.store.counters().await?.resources;
         tracing::debug!(deleted, kept, %floor, "pruned marks");
-        Ok((deleted, leases.max(kept / 4)))
+        Ok(Pruned { deleted, kept, leases })
     }
 }
 

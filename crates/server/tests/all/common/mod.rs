@@ -8,10 +8,12 @@ use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
+use leasehold_access::ProofKey;
 use leasehold_api::Problem;
 use leasehold_api::pb::admin::v1 as admin;
 use leasehold_api::pb::admin::v1::admin_service_client::AdminServiceClient;
 use leasehold_api::pb::admin::v1::diagnostics_service_client::DiagnosticsServiceClient;
+use leasehold_api::pb::admin::v1::witness_service_client::WitnessServiceClient;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::cluster_service_client::ClusterServiceClient;
 use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
@@ -73,13 +75,6 @@ impl Cluster {
         Self::start_in(directory, 1, NodeLimits::default()).await
     }
 
-    /// Starts one node that proves its grants with this key.
-    pub(crate) async fn start_with_grant_key(key: &[u8]) -> Self {
-        let directory = tempfile::tempdir().expect("a temporary directory");
-        std::fs::write(directory.path().join("grant.keys"), key).expect("a new file");
-        Self::start_in(directory, 1, NodeLimits::default()).await
-    }
-
     pub(crate) fn access_file(&self) -> PathBuf {
         self.directory.path().join("access.toml")
     }
@@ -118,11 +113,8 @@ impl Cluster {
             node.client_port,
             node.peer_port,
         );
-        let grant_keys = self.directory.path().join("grant.keys");
-        for (key, file) in [("access", self.access_file()), ("grant_keys", grant_keys)] {
-            if file.exists() {
-                text += &format!("{key} = {file:?}\n");
-            }
+        if self.access_file().exists() {
+            text += &format!("access = {:?}\n", self.access_file());
         }
         // Call deadlines are derived from these timings. A single node does not need fast
         // elections, and its tests rarely retry.
@@ -214,6 +206,13 @@ impl Cluster {
     pub(crate) async fn status(&self, at: usize) -> Option<pb::StatusResponse> {
         let status = ClusterServiceClient::new(self.channel(at)).status(pb::StatusRequest {}).await;
         status.ok().map(tonic::Response::into_inner)
+    }
+
+    /// The key for proofs, as a store fetches it.
+    pub(crate) async fn proof_key(&self) -> ProofKey {
+        let mut client = WitnessServiceClient::new(self.channel(0));
+        let answer = with_retries(async || client.poll(admin::PollRequest::default()).await).await;
+        ProofKey::from_bytes(&answer.proof_key).expect("a key")
     }
 
     pub(crate) async fn history(&self, prefix: &str, exact: bool) -> admin::HistoryResponse {

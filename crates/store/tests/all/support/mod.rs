@@ -1,6 +1,8 @@
 //! Starts a store, and builds requests for it.
 #![allow(unreachable_pub, reason = "short")]
 
+mod cluster;
+
 use std::time::Duration;
 
 use leasehold_api::Failure;
@@ -61,7 +63,7 @@ pub async fn start_unbound(config: Config) -> Store {
     let server = Server::bind(config).await.expect("starts");
     let address = format!("http://{}", server.address());
     let (stop, stopped) = oneshot::channel::<()>();
-    let served = tokio::spawn(server.run(async move {
+    let served = tokio::spawn(server.run(cluster::start(), async move {
         let _told_or_dropped = stopped.await;
     }));
     let endpoint = Endpoint::from_shared(address.clone())
