@@ -32,6 +32,7 @@ mod signals;
 mod store_lifecycle;
 mod store_service;
 mod transports;
+mod unnumbered_writes;
 mod usage;
 mod watchdog;
 mod wrong_address;

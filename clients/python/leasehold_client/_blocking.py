@@ -345,8 +345,7 @@ class FencedStore(BaseFencedStore):
         StaleToken: The store has refused the token as too old. Nothing was written. It is a `LeaseLost`.
         VersionMismatch: A key does not have its `expected_version`. Nothing was written.
         LeaseLost: The client already knows that the lease is over. Nothing was written.
-        Unavailable: No response came in time. A write may still be applied, but never after a later one. Under a
-            `Grant` it can also be applied after a later one, unless it has an `expected_version`.
+        Unavailable: No response came in time. A write may still be applied, but it never undoes a later one.
     """
 
     def get(self, key: str) -> bytes | None:

@@ -75,5 +75,6 @@ class LeaseLost(Error):
 class StaleToken(LeaseLost, Refused):
     """The store has refused the token as too old, so the lease is lost. Nothing was written. Stop the work.
 
-    The reason is "STALE_TOKEN" if the store has seen a newer lease, or "BELOW_FLOOR" if it was restored since the grant.
+    The reason is "STALE_TOKEN" if the store has seen a newer lease, or the token does not hold the resource. It is
+    "BELOW_FLOOR" if the store was restored since the grant.
     """

@@ -152,7 +152,7 @@ class BaseLease(LeaseHandle):
 
     @property
     def proof(self) -> bytes | None:
-        """The proof of the grant, for stores that check it. None if the cluster issues none.
+        """The proof of the grant, with which the store accepts the token without asking the cluster. None in a forked child.
 
         `Store` sends it for you. HTTP/JSON needs `base64.b64encode(proof)`, and LEASEHOLD_PROOF needs `proof.hex()`.
         """
@@ -267,12 +267,17 @@ class BaseFencedStore:
             raise wrong_type("lease", lease, expected)
         self._store = store
         self._lease = lease if isinstance(lease, BaseLease) else checked_grant(lease)
+        # The handle of a grant has its queue of writes and the newest revision. A fork replaces the native store.
+        self._grant_handle: tuple[_native.Store, _native.FencedStore] | None = None
 
     @property
     def _native(self) -> _native.FencedStore:
         if isinstance(self._lease, BaseLease):
             return _log.flushing_on_loss(self._store._native.fenced, self._lease._native)
-        return self._store._native.fenced_by(self._lease)
+        store, handle = self._store._native, self._grant_handle
+        if handle is None or handle[0] is not store:
+            handle = self._grant_handle = store, store.fenced_by(self._lease)
+        return handle[1]
 
     def _write(self, mutations: tuple[Mutation, ...]) -> Call[int]:
         for at, mutation in enumerate(mutations):

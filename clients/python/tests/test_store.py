@@ -44,17 +44,18 @@ def test_the_store_accepts_a_grant_until_it_sees_a_newer_token(api, client, reso
         run(fenced.put("key", "first"))
     with client.acquire(resource) as lease:
         assert run(store.fenced(Grant(fenced_as=resource, token=lease.token)).get("key")) == b"first"
-    with pytest.raises(StaleToken):
+    with pytest.raises(StaleToken, check=lambda refusal: refusal.reason == "STALE_TOKEN"):
         run(fenced.put("key", "late"))
 
 
-def test_concurrent_writes_keep_their_order(client, resource):
+@pytest.mark.parametrize("has_grant", [False, True])
+def test_concurrent_writes_keep_their_order(client, resource, has_grant):
     async def main(fenced):
         await asyncio.gather(*(fenced.append("log", bytes([number])) for number in range(200)))
         assert await fenced.get("log") == bytes(range(200))
 
     with client.acquire(resource) as lease:
-        asyncio.run(main(AsyncStore().fenced(lease)))
+        asyncio.run(main(AsyncStore().fenced(lease.grant() if has_grant else lease)))
 
 
 def test_a_child_of_the_lock_command_writes_with_the_grant_from_its_environment(cluster, resource):

@@ -247,9 +247,10 @@ pub enum LostReason {
     /// The validity ran out after an operator had revoked the lease.
     #[error("an operator revoked it")]
     Revoked,
-    /// A store refused the token, because it has seen that of a newer lease. The fields are those
-    /// of [`StoreRefusal::StaleToken`].
-    #[error("the store refused its token {token}, because it has seen token {mark_token}")]
+    /// A store refused the token, because it has seen that of a newer lease, or has learned from
+    /// the cluster that the token does not hold the resource. The fields are those of
+    /// [`StoreRefusal::StaleToken`].
+    #[error("the store refused its token {token}, because {}", why_stale(*token, *mark_token))]
     #[expect(missing_docs, reason = "the refusal explains the fields")]
     #[non_exhaustive]
     StaleToken { token: u64, mark_token: u64, mark_sequence: u64 },
@@ -268,6 +269,13 @@ pub enum LostReason {
     /// This process released the lease, dropped its guard or closed its client.
     #[error("this process released the lease")]
     Released,
+}
+
+fn why_stale(token: u64, mark_token: u64) -> String {
+    match mark_token > token {
+        true => format!("it has seen token {mark_token}"),
+        false => "the lease has ended, or is not for this resource".into(),
+    }
 }
 
 impl LostReason {

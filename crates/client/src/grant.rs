@@ -16,7 +16,8 @@ pub struct Grant {
     pub token: FencingToken,
     /// The cluster that issued the token. If empty, the store client's configured id is used.
     pub cluster_id: String,
-    /// The proof of the grant, for stores that check it.
+    /// The proof of the grant. Without it, the store asks the cluster, and accepts only a live
+    /// lease of the caller's principal.
     pub proof: Option<GrantProof>,
     /// Whether the lease is shared, and so allows only reads.
     pub is_shared: bool,

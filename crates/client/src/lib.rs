@@ -117,7 +117,7 @@
 //!
 //! Every future can be dropped at any time. Dropping an acquire cancels its claim, and dropping a
 //! guard releases its lease, both in the background. A dropped write may or may not be applied, but
-//! never after a later write.
+//! it never undoes a later write.
 //!
 //! # Clocks
 //!

@@ -140,8 +140,8 @@ impl LeaseGuard {
         self.lease.cluster_id.as_ref().map_or("", ClusterId::as_str)
     }
 
-    /// The proof of the grant, for stores that check it. `None` if the cluster issues no proofs. A
-    /// renewal can replace the proof.
+    /// The proof of the grant, with which the store accepts the token without asking the cluster. A
+    /// renewal can replace the proof. `None` only if the node has sent none.
     pub fn proof(&self) -> Option<GrantProof> {
         self.lease.view.proof()
     }

@@ -26,12 +26,13 @@ use crate::transport::write_stream::{WriteOutcome, WriteStream};
 /// them to know whether a write was applied.
 const LATE_RESPONSE_WAIT: Duration = Duration::from_millis(200);
 
-/// Retries the writes until each has a definite response, the request timeout passes, or
-/// `should_retry` returns false. Returns one response for each write. `on_error` sees each attempt's
-/// error, even if the outcome of its write stays unknown.
+/// Retries the writes until each has a definite response, `timeout` passes, or `should_retry`
+/// returns false. Returns one response for each write. `on_error` sees each attempt's error, even
+/// if the outcome of its write stays unknown.
 pub(super) async fn write_batch(
     retrier: &Retrier,
     requests: Vec<pb::WriteRequest>,
+    timeout: Duration,
     should_retry: impl Fn(&Fault) -> bool,
     on_error: impl Fn(&Error),
 ) -> Vec<WriteOutcome> {
@@ -49,22 +50,24 @@ pub(super) async fn write_batch(
         }
     };
     let send = |link| attempt(&writes, stream_to(link), runtime, &on_error);
-    let ended = retrier.call(None, send, should_retry).await;
+    let ended = retrier.call_within(timeout, None, send, should_retry).await;
     let outcome = |mut write: Write| {
         if let Err(refusal @ Error::Denied(_)) = &ended {
             write.answer.get_or_insert_with(|| Err(refusal.clone()));
         }
         match (write.is_settled(), write.answer) {
-            (false, Some(Err(refusal))) => {
-                let why =
-                    format!("an earlier attempt got no response; the retry was refused: {refusal}");
-                Err(outcome_unknown(why).into())
-            }
+            (false, Some(Err(refusal))) => Err(refused_retry(&refusal)),
             (_, Some(answer)) => answer,
             (_, None) => Err(ended.clone().expect_err("a successful attempt answers all writes")),
         }
     };
     writes.into_inner().into_iter().map(outcome).collect()
+}
+
+/// The error of a write that an attempt before the refused one may have applied.
+pub(super) fn refused_retry(refusal: &Error) -> Error {
+    outcome_unknown(format!("an earlier attempt got no response; the retry was refused: {refusal}"))
+        .into()
 }
 
 /// Sends each write with an unknown outcome once. If several writes fail, prefers to return a fault

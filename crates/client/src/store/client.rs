@@ -5,6 +5,7 @@
 //! writes in order.
 
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use bytes::Bytes;
 use leasehold_api::pb::store::v1 as pb;
@@ -21,6 +22,7 @@ use crate::config::{CheckedConfig, ClientConfig};
 use crate::error::Error;
 use crate::store::batch::write_batch;
 use crate::store::types::{Entry, Mutation, ReadResult, StoreStatus, WriteResult};
+use crate::store::unnumbered::{Idempotent, UnnumberedWriter};
 use crate::transport::channels::Link;
 use crate::transport::pages::{PAGE_SIZE, next_page};
 use crate::transport::retry::Retrier;
@@ -91,7 +93,8 @@ impl StoreClient {
         Ok(Self { inner: Arc::new(inner), cluster_id, proof: None })
     }
 
-    /// Returns a clone that sends this proof with each token. Stores that verify grants require it.
+    /// Returns a clone that sends this proof with each token. Without a proof, the store asks the
+    /// cluster, and accepts only a live lease of this client's principal.
     #[must_use]
     pub fn with_proof(&self, proof: Option<GrantProof>) -> Self {
         Self { proof, ..self.clone() }
@@ -135,13 +138,15 @@ impl StoreClient {
     /// Applies mutations atomically, under an explicit token and sequence number.
     ///
     /// With a sequence of 1 or more, an unanswered write is retried, because the store deduplicates
-    /// it. With sequence 0, a write is retried only if it was definitely not applied.
+    /// it. With sequence 0, a write is sent as by [`fenced_by`](Self::fenced_by). It then usually
+    /// takes two round trips, because this method does not remember the resource's revision.
     ///
     /// # Errors
     /// * [`Error::BadField`] if `resource` or a mutation is invalid.
     /// * [`Error::Store`] if the store refuses the write, for example because the token or sequence
     ///   is stale, or an expected version does not match.
-    /// * [`Error::Denied`] if the client lacks the `write` permission or a required proof.
+    /// * [`Error::Denied`] if the client lacks the `write` permission, or the proof of another
+    ///   principal's lease.
     /// * [`Error::Fault`] if there is no definite response. The write may have been applied.
     pub async fn write_with(
         &self,
@@ -152,14 +157,19 @@ impl StoreClient {
     ) -> Result<WriteResult, Error> {
         let request = write_request(resource, token, sequence, mutations);
         CheckedWrite::try_from(request.clone())?;
-        let should_retry = |fault: &Fault| sequence > 0 || fault.surely_not_applied();
-        self.write_all(vec![request], should_retry, |_| ()).await.remove(0).map(WriteResult::from)
+        let timeout = self.retrier().config.request_timeout;
+        let outcome = match sequence {
+            0 => UnnumberedWriter::default().write(self, request, Idempotent::No, |_| ()).await,
+            _ => self.write_all(vec![request], timeout, |_| true, |_| ()).await.remove(0),
+        };
+        outcome.map(WriteResult::from)
     }
 
     /// Sends validated writes in order. See [`write_batch`].
     pub(super) async fn write_all(
         &self,
         mut requests: Vec<pb::WriteRequest>,
+        timeout: Duration,
         should_retry: impl Fn(&Fault) -> bool,
         on_error: impl Fn(&Error),
     ) -> Vec<WriteOutcome> {
@@ -171,7 +181,7 @@ impl StoreClient {
             (request.cluster_id, request.proof) = self.grant();
             request.database_id = database_id;
         }
-        write_batch(self.retrier(), requests, should_retry, on_error).await
+        write_batch(self.retrier(), requests, timeout, should_retry, on_error).await
     }
 
     /// Reads one key. This does not need a lease. If `token` is given, the store first raises the
@@ -181,7 +191,7 @@ impl StoreClient {
     /// * [`Error::BadField`] if `resource` or `key` is invalid.
     /// * [`Error::Store`] if the token is stale, or the store is not bound to this cluster.
     /// * [`Error::Denied`] if the client lacks the `read` permission. A read with a token needs
-    ///   `write`, and a valid proof if the store checks proofs.
+    ///   `write`, and a proof if the lease is another principal's.
     /// * [`Error::Fault`] if no definite response arrives within the request timeout.
     pub async fn get(
         &self,
@@ -209,7 +219,7 @@ impl StoreClient {
     /// * [`Error::BadField`] if `resource` or `prefix` is invalid.
     /// * [`Error::Store`] if the token is stale, or the store is not bound to this cluster.
     /// * [`Error::Denied`] if the client lacks the `read` permission. A read with a token needs
-    ///   `write`, and a valid proof if the store checks proofs.
+    ///   `write`, and a proof if the lease is another principal's.
     /// * [`Error::Fault`] if no definite response arrives within the request timeout.
     pub async fn list(
         &self,

@@ -31,6 +31,7 @@ use crate::lease::guard::{LeaseGuard, LossReporter};
 use crate::lease::held::{HeldLease, QueuedWrite};
 use crate::store::client::{StoreClient, write_request};
 use crate::store::types::{Entry, Mutation, WriteResult};
+use crate::store::unnumbered::{Idempotent, UnnumberedWriter};
 use crate::transport::write_stream::WriteOutcome;
 
 /// Capacity of a writer's queue, and the maximum batch length. Matches the store's read-ahead
@@ -49,6 +50,8 @@ pub struct FencedStore {
     grant: Grant,
     /// `None` if another process has the lease.
     own: Option<OwnLease>,
+    /// Sends the writes under another process's lease, and the records of `once`.
+    unnumbered: Arc<UnnumberedWriter>,
 }
 
 #[derive(Clone, Debug)]
@@ -68,7 +71,8 @@ impl StoreClient {
         let store = self.clone().with_cluster(lease.cluster_id.clone());
         let losses = guard.loss_reporter();
         let writer = writer(&store, &lease, &losses);
-        FencedStore { store, grant: guard.grant(), own: Some(OwnLease { lease, writer, losses }) }
+        let own = Some(OwnLease { lease, writer, losses });
+        FencedStore { store, grant: guard.grant(), own, unnumbered: Arc::default() }
     }
 
     /// Like [`fenced`](Self::fenced), with a token from another process, such as `leasehold lock`.
@@ -76,13 +80,18 @@ impl StoreClient {
     /// larger one.
     ///
     /// The writes have no sequence number, because several processes can have the token. So an
-    /// unanswered write is not retried, and can still be applied after a later one.
+    /// unanswered write is not retried. It can still be applied, but never after a later write to
+    /// one of its keys. The handle sends one write at a time. Keep it, because its first write can
+    /// take a second round trip to learn the resource's revision.
+    ///
+    /// A write is sent again if another writer has changed its keys meanwhile. If that goes on for
+    /// the request timeout, the write fails with `CONCURRENT_WRITE`, and was not applied.
     ///
     /// # Errors
     /// [`BadField`], if the cluster id is not valid.
     pub fn fenced_by(&self, grant: &Grant) -> Result<FencedStore, BadField> {
         let store = self.clone().with_cluster(ClusterId::parse_optional(&grant.cluster_id)?);
-        Ok(FencedStore { store, grant: grant.clone(), own: None })
+        Ok(FencedStore { store, grant: grant.clone(), own: None, unnumbered: Arc::default() })
     }
 }
 
@@ -127,11 +136,12 @@ impl FencedStore {
     /// Applies mutations atomically, after all earlier writes of this lease to this store. An empty
     /// list changes no data, but makes the store refuse smaller tokens from now on.
     ///
-    /// Concurrent writes are pipelined. If the connection breaks while several are in flight, the
-    /// outcome of all but the last can stay unknown. Await each write to avoid that.
+    /// Concurrent writes under this process's own lease are pipelined. If the connection breaks
+    /// while several are in flight, the outcome of all but the last can stay unknown. Await each
+    /// write to avoid that.
     ///
     /// If the future is dropped, the write may or may not be applied, but never after a later
-    /// write.
+    /// write to one of its keys.
     ///
     /// # Errors
     /// * [`Error::Lost`] if the lease is lost, or the store refuses its token as too old. The write
@@ -139,7 +149,7 @@ impl FencedStore {
     /// * [`Error::BadField`] if a mutation is invalid, or the lease is shared.
     /// * [`Error::Store`] if the store refuses the write, for example because an expected version
     ///   does not match.
-    /// * [`Error::Denied`] if the client lacks the `write` permission or a required proof.
+    /// * [`Error::Denied`] if the client lacks the `write` permission.
     /// * [`Error::Fault`] if there is no definite response. The write may still be applied, until
     ///   the store accepts a later one.
     pub async fn write(&self, mutations: Vec<Mutation>) -> Result<WriteResult, Error> {
@@ -147,11 +157,13 @@ impl FencedStore {
         // number.
         let (request, bytes) = self.checked_write(mutations)?;
         let Some(OwnLease { writer, .. }) = &self.own else {
-            return self.write_unnumbered(request, Fault::surely_not_applied).await;
+            return self.write_unnumbered(request, Idempotent::No).await;
         };
         let (reply, answer) = oneshot::channel();
         writer.send(QueuedWrite { request, bytes, reply }).await.map_err(|_| shutdown_error())?;
-        Ok(answer.await.map_err(|_| shutdown_error())??.into())
+        let written = answer.await.map_err(|_| shutdown_error())??;
+        self.unnumbered.observe(written.revision);
+        Ok(written.into())
     }
 
     /// Runs `work`, unless the store has recorded this `run` as done. Returns `None` in that case.
@@ -181,18 +193,19 @@ impl FencedStore {
         let result = work.await?;
         // Write the record even if the lease is lost. The store accepts it until the next holder's
         // first read.
-        self.write_unnumbered(record, |_| true).await?;
+        self.write_unnumbered(record, Idempotent::Yes).await?;
         Ok(Some(result))
     }
 
     async fn write_unnumbered(
         &self,
         request: pb::WriteRequest,
-        should_retry: impl Fn(&Fault) -> bool,
+        idempotent: Idempotent,
     ) -> Result<WriteResult, Error> {
         let store = self.store_with_proof();
-        let mut answers = store.write_all(vec![request], should_retry, |it| self.report(it)).await;
-        Ok(answers.remove(0).map_err(as_loss)?.into())
+        let outcome =
+            self.unnumbered.write(&store, request, idempotent, |it| self.report(it)).await;
+        Ok(outcome.map_err(as_loss)?.into())
     }
 
     fn report(&self, error: &Error) {
@@ -228,7 +241,8 @@ impl FencedStore {
     pub async fn get(&self, key: &str) -> Result<Option<Entry>, Error> {
         let token = self.check()?;
         let read = self.store_with_proof().get(&self.grant.fenced_as, key, Some(token)).await;
-        Ok(read.inspect_err(|error| self.report(error)).map_err(as_loss)?.entry)
+        let entry = read.inspect_err(|error| self.report(error)).map_err(as_loss)?.entry;
+        Ok(entry.inspect(|entry| self.unnumbered.observe(entry.version)))
     }
 
     /// Reads all keys that start with `prefix`. The store first raises the high-water mark, as in
@@ -240,7 +254,9 @@ impl FencedStore {
     pub async fn list(&self, prefix: &str) -> Result<Vec<Entry>, Error> {
         let token = self.check()?;
         let read = self.store_with_proof().list(&self.grant.fenced_as, prefix, Some(token)).await;
-        read.inspect_err(|error| self.report(error)).map_err(as_loss)
+        let entries = read.inspect_err(|error| self.report(error)).map_err(as_loss)?;
+        entries.iter().for_each(|entry| self.unnumbered.observe(entry.version));
+        Ok(entries)
     }
 
     /// Builds and validates a write without a sequence number. Also returns its payload size.
@@ -327,7 +343,9 @@ impl Writer {
         }
         let store = self.store.with_proof(self.losses.view.proof());
         let should_retry = |_: &Fault| self.lost().is_none();
-        let answers = store.write_all(requests, should_retry, |it| self.losses.report(it)).await;
+        let (timeout, report) =
+            (store.retrier().config.request_timeout, |it: &Error| self.losses.report(it));
+        let answers = store.write_all(requests, timeout, should_retry, report).await;
         let explain = |answer: WriteOutcome| match answer {
             Err(Error::Fault(fault)) if fault.surely_not_applied() => {
                 Err(self.lost().map_or(fault.into(), Error::Lost))

@@ -4,3 +4,4 @@ mod batch;
 pub(crate) mod client;
 pub(crate) mod fenced;
 pub(crate) mod types;
+mod unnumbered;

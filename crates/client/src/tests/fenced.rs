@@ -413,15 +413,15 @@ async fn a_write_without_a_sequence_is_retried_only_if_it_was_not_applied() {
     let client = StoreClient::new(&address).unwrap();
     let token = FencingToken::new(5).unwrap();
     let append = || vec![Mutation::append("k", "a")];
-    store.inject_faults([WriteFault::NotApplied, WriteFault::NotApplied]);
+    store.inject_faults([WriteFault::NotApplied, WriteFault::ClusterUnavailable]);
     client.write_with("r", token, 0, append()).await.unwrap();
-    assert_eq!(store.log().len(), 3);
-    store.inject_faults([WriteFault::AppliedAnswerLost]);
+    assert_eq!((store.log().len(), store.streams()), (3, 3), "a fault retires its stream");
+    store.inject_faults([WriteFault::Preceded, WriteFault::AppliedAnswerLost]);
     let unknown = client.write_with("r", token, 0, append()).await;
     assert!(matches!(unknown, Err(Error::Fault(_))), "{unknown:?}");
-    assert_eq!((store.log().len(), store.value()), (4, "aa".into()));
+    assert_eq!((store.log().len(), store.value()), (5, "aa".into()));
 
-    store.inject_faults([WriteFault::AppliedThenShutdown]);
+    store.inject_faults([WriteFault::Preceded, WriteFault::AppliedThenShutdown]);
     let unknown = client.write_with("r", token, 0, append()).await;
     assert!(matches!(unknown, Err(Error::Fault(fault)) if !fault.surely_not_applied()));
     assert_eq!(store.value(), "aaa");

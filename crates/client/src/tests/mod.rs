@@ -11,5 +11,6 @@ mod session;
 mod shards;
 pub(crate) mod support;
 mod unary;
+mod unnumbered;
 mod validity;
 mod watch;

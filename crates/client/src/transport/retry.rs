@@ -71,9 +71,20 @@ impl Retrier {
         ask: impl Fn(Link) -> Fut,
         should_retry: impl Fn(&Fault) -> bool,
     ) -> Result<T, Error> {
+        self.call_within(self.config.request_timeout, cluster, ask, should_retry).await
+    }
+
+    /// Like [`call`](Self::call), with `time_left` in place of the request timeout.
+    pub(crate) async fn call_within<T, Fut: Future<Output = Result<T, Error>>>(
+        &self,
+        time_left: Duration,
+        cluster: Option<(&Identity, Purpose)>,
+        ask: impl Fn(Link) -> Fut,
+        should_retry: impl Fn(&Fault) -> bool,
+    ) -> Result<T, Error> {
         let CheckedConfig { endpoints, request_timeout, random, connector, runtime, .. } =
             &self.config;
-        let deadline = runtime.now() + *request_timeout;
+        let deadline = runtime.now() + time_left;
         let mut backoff = Backoff::up_to(BACKOFF_LONGEST);
         let mut timeouts = self.timeouts.lock().clone();
         let mut route = Route::new(self.preferred.load(Ordering::Relaxed));

@@ -14,7 +14,8 @@ use crate::output::{Format, Show, print_bytes};
 
 #[derive(Debug, clap::Args)]
 struct ProofArg {
-    /// Proof that the token was granted, as `acquire --output json` prints it; some stores need it
+    /// Proof that the token was granted, as `acquire --output json` prints it; without it, the lease
+    /// must be live and your own
     #[arg(long, env = "LEASEHOLD_PROOF", hide_env_values = true)]
     proof: Option<String>,
 }
@@ -263,8 +264,7 @@ fn read_failure(error: leasehold_client::Error, token: Option<FencingToken>) -> 
 }
 
 /// The lease of the surrounding `leasehold lock` of `resource`, unless `--token` gives another
-/// token. The lease of another resource is never used, because its larger token would lock out the
-/// real holder.
+/// token. The lease of another resource is never used, because the store would refuse its token.
 ///
 /// # Errors
 /// The lease is for a slot, but `resource` names the whole resource.

@@ -29,6 +29,10 @@ pub enum WriteFault {
     NotApplied,
     /// Like [`Self::NotApplied`], and then the mark rises to the next token.
     NotAppliedThenOvertaken,
+    /// Like [`Self::NotApplied`], because the store cannot ask its cluster.
+    ClusterUnavailable,
+    /// Another write to the key is applied just before this one.
+    Preceded,
     /// The write is applied, but there is no response.
     AppliedThenSilence,
     /// The write is applied, and then the stream breaks. All unsent responses are lost.
@@ -49,6 +53,7 @@ impl WriteFault {
             self,
             Self::NotAppliedOutcomeUnknown
                 | Self::NotApplied
+                | Self::ClusterUnavailable
                 | Self::NotAppliedThenOvertaken
                 | Self::NotAuthenticated
                 | Self::StreamNotAuthenticated
@@ -128,6 +133,11 @@ impl FakeStore {
         self.shared.lock().log.iter().map(|write| write.sequence).collect()
     }
 
+    /// The `unchanged_since` of each write.
+    pub fn conditions(&self) -> Vec<Option<u64>> {
+        self.shared.lock().log.iter().map(|write| write.unchanged_since).collect()
+    }
+
     /// What each read and write has presented.
     pub fn fences(&self) -> Vec<Fence> {
         self.shared.lock().fences.clone()
@@ -168,6 +178,9 @@ impl Shared {
         }
         if write.token < self.mark.0 {
             return Err(stale(write.token, self.mark));
+        }
+        if write.unchanged_since.is_some_and(|since| since < self.revision) {
+            return Err(StoreRefusal::ConcurrentWrite { revision: self.revision });
         }
         if own < self.mark {
             return Err(StoreRefusal::StaleSequence {
@@ -210,16 +223,20 @@ impl FakeStore {
         let pb::WriteRequest { resource, token, cluster_id, proof, .. } = write.clone();
         shared.fences.push((resource, Some(token), cluster_id, proof));
         let fault = shared.faults.pop_front();
+        shared.revision += u64::from(fault == Some(WriteFault::Preceded));
         let outcome = fault.is_none_or(WriteFault::applies).then(|| shared.write(&write));
         if fault.is_some_and(WriteFault::overtakes) {
             shared.mark = (write.token + 1, 0);
         }
         let answer = match (fault, outcome) {
-            (None | Some(WriteFault::AnsweredWithNext), Some(outcome)) => {
+            (None | Some(WriteFault::AnsweredWithNext | WriteFault::Preceded), Some(outcome)) => {
                 outcome.map_err(Problem::from)
             }
             (Some(WriteFault::NotApplied | WriteFault::NotAppliedThenOvertaken), _) => {
                 Err(Fault::DatabaseUnavailable { why: "it is busy".into() }.into())
+            }
+            (Some(WriteFault::ClusterUnavailable), _) => {
+                Err(Fault::ClusterUnavailable { why: "no leader".into() }.into())
             }
             (Some(WriteFault::NotAuthenticated), _) => {
                 Err(AccessRefusal::NotAuthenticated { why: "it was replaced".into() }.into())
