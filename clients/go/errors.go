@@ -19,8 +19,9 @@ var (
 	// ErrLost means that a lease is over: it has expired, the cluster or this process has ended it, or a store has
 	// refused its token. The reason is LEASE_LOST, or a reason listed for [ErrStaleToken].
 	ErrLost = errors.New("leasehold: the lease is lost")
-	// ErrStaleToken means that the store has refused the token, because it has seen a newer one or was restored. The
-	// lease is then lost, so such an error also matches [ErrLost]. The reason is STALE_TOKEN or BELOW_FLOOR.
+	// ErrStaleToken means that the store has refused the token, because it has seen a newer one, was restored, or has
+	// learned that the token does not hold the resource. The lease is then lost, so such an error also matches [ErrLost].
+	// The reason is STALE_TOKEN or BELOW_FLOOR.
 	ErrStaleToken = errors.New("leasehold: the token is stale")
 	// ErrVersionMismatch means that the condition of [Mutation.Expecting] is false. The reason is VERSION_MISMATCH.
 	ErrVersionMismatch = errors.New("leasehold: the key version does not match")
@@ -73,7 +74,7 @@ func (e *Error) Is(kind error) bool {
 	case "CLOSED":
 		return kind == ErrClosed
 	case "NO_LEADER", "UNREACHABLE", "QUEUE_FULL", "TOO_MANY_REQUESTS", "SHUTTING_DOWN", "NODE_REMOVED", "OUTDATED_MEMBER",
-		"OUTCOME_UNKNOWN", "STORAGE_FAILED", "DATABASE_UNAVAILABLE":
+		"OUTCOME_UNKNOWN", "STORAGE_FAILED", "DATABASE_UNAVAILABLE", "CLUSTER_UNAVAILABLE":
 		return kind == ErrUnavailable
 	}
 	return e.isTransient && kind == ErrUnavailable

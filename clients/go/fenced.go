@@ -60,6 +60,8 @@ type FencedStore struct {
 	store *Store
 	lease *Lease       // nil for a grant from another process
 	grant func() Grant // a function, because a renewal can return a new proof
+	// unnumbered orders the writes under a grant from another process, and the records of Once.
+	unnumbered *unnumberedWrites
 }
 
 // Fenced returns the handle for the keys of a lease. It works after a stop notice, and fails with [ErrLost] once the
@@ -67,10 +69,17 @@ type FencedStore struct {
 //
 // If the store refuses the token, the lease is lost, and the client stops renewing it. The resource stays reserved until
 // the application ends the lease or its validity runs out, because other goroutines may still work.
-func (s *Store) Fenced(lease *Lease) *FencedStore { return &FencedStore{s, lease, lease.Grant} }
+func (s *Store) Fenced(lease *Lease) *FencedStore {
+	return &FencedStore{s, lease, lease.Grant, newUnnumberedWrites()}
+}
 
 // FencedBy returns the handle for a token from another process. Its writes have no sequence numbers, because other
-// processes may use the same token. So the client retries a write only if it was definitely not applied.
+// processes may use the same token. So the client retries a write only if it was definitely not applied. The handle
+// sends one write at a time. Keep it, because its first write can take a second round trip to learn the resource's
+// revision.
+//
+// A write is sent again if another writer has changed its keys meanwhile. If that goes on for [Config.Timeout], the write
+// fails with the reason CONCURRENT_WRITE.
 //
 // An error has the reason BAD_FIELD.
 func (s *Store) FencedBy(grant Grant) (*FencedStore, error) {
@@ -82,7 +91,7 @@ func (s *Store) FencedBy(grant Grant) (*FencedStore, error) {
 	case err != nil:
 		return nil, badField("Grant.Proof", "not hex", "nothing, or hex digits, as Lease.Grant sets them")
 	}
-	return &FencedStore{store: s, grant: func() Grant { return grant }}, nil
+	return &FencedStore{store: s, grant: func() Grant { return grant }, unnumbered: newUnnumberedWrites()}, nil
 }
 
 // Get is like [Store.Get], but the store refuses smaller tokens from now on. So no earlier holder can change the value
@@ -93,6 +102,7 @@ func (f *FencedStore) Get(ctx context.Context, key string) (Entry, error) {
 	}
 	entry, err := f.store.get(ctx, f.request(), key)
 	f.reportLoss(err)
+	f.unnumbered.observe(entry.Version)
 	return entry, err
 }
 
@@ -103,6 +113,9 @@ func (f *FencedStore) List(ctx context.Context, prefix string) ([]Entry, error) 
 	}
 	entries, err := f.store.list(ctx, f.request(), prefix)
 	f.reportLoss(err)
+	for _, entry := range entries {
+		f.unnumbered.observe(entry.Version)
+	}
 	return entries, err
 }
 
@@ -124,8 +137,8 @@ func (f *FencedStore) Append(ctx context.Context, key string, value []byte) (ver
 // Write applies up to 1,000 mutations atomically, and returns the new version of the changed keys. Without mutations,
 // it only makes the store refuse smaller tokens.
 //
-// After [ErrUnavailable], [ErrClosed] or the error of ctx, the write may have been applied, or may still be. With
-// [Store.Fenced], it is never applied after a later write. After every other error, the data is unchanged.
+// After [ErrUnavailable], [ErrClosed] or the error of ctx, the write may have been applied, or may still be. But it
+// never undoes a later write. After every other error, the data is unchanged.
 func (f *FencedStore) Write(ctx context.Context, mutations ...Mutation) (version uint64, err error) {
 	request, err := f.writeRequest(mutations...)
 	if err != nil {
@@ -134,7 +147,7 @@ func (f *FencedStore) Write(ctx context.Context, mutations ...Mutation) (version
 	write := &call{method: "Write"}
 	if f.lease == nil {
 		write.mayRetry = func() bool { return write.unsettled == 0 }
-		return f.send(ctx, write, request)
+		return f.sendUnnumbered(ctx, write, request)
 	}
 	select {
 	case f.lease.writing <- struct{}{}:
@@ -148,7 +161,8 @@ func (f *FencedStore) Write(ctx context.Context, mutations ...Mutation) (version
 	f.lease.sequence++
 	request.Sequence = f.lease.sequence
 	write.mayRetry = func() bool { return f.check() == nil }
-	return f.send(ctx, write, request)
+	response, err := f.store.send(ctx, write, request)
+	return f.outcome(write, response, err)
 }
 
 // Once calls work, unless the store has recorded this run as done. It reports whether it has called work. The argument
@@ -174,7 +188,7 @@ func (f *FencedStore) Once(ctx context.Context, run string, work func(context.Co
 	// The record is sent even after the lease is lost, because the store accepts it until the next holder has read the
 	// key. It needs no sequence number, because the write is idempotent.
 	record.Proof = f.request().Proof
-	_, err = f.send(context.WithoutCancel(ctx), &call{method: "Write"}, record)
+	_, err = f.sendUnnumbered(context.WithoutCancel(ctx), &call{method: "Write"}, record)
 	return true, err
 }
 
@@ -216,10 +230,15 @@ func (f *FencedStore) writeRequest(mutations ...Mutation) (storeRequest, error) 
 	return request, nil
 }
 
-// send runs a write. It returns a refusal only if no attempt can have been applied.
-func (f *FencedStore) send(ctx context.Context, write *call, request storeRequest) (uint64, error) {
-	response, err := f.store.send(ctx, write, request)
+func (f *FencedStore) sendUnnumbered(ctx context.Context, write *call, request storeRequest) (uint64, error) {
+	response, err := f.unnumbered.send(ctx, f.store, write, request)
+	return f.outcome(write, response, err)
+}
+
+// outcome returns the result of a write. It returns a refusal only if no attempt can have been applied.
+func (f *FencedStore) outcome(write *call, response storeResponse, err error) (uint64, error) {
 	f.reportLoss(err)
+	f.unnumbered.observe(response.Revision)
 	switch failure, isOwn := err.(*Error); {
 	case !isOwn || failure.Is(ErrClosed):
 	case failure.Reason == "VERSION_MISMATCH" || failure.Reason == "VALUE_TOO_LARGE":

@@ -12,7 +12,7 @@ import (
 type Grant struct {
 	FencedAs  string `json:"fenced_as"` // see [Lease.FencedAs]
 	Token     uint64 `json:"token"`
-	ClusterID string `json:"cluster_id"` // may be empty, unless the store checks proofs
+	ClusterID string `json:"cluster_id"` // the cluster that issued the token; may be empty
 	Proof     string `json:"proof"`      // [Lease.Proof] in hex; keep it out of logs
 	Shared    bool   `json:"shared"`     // a shared lease allows only reads
 }

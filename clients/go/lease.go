@@ -128,8 +128,8 @@ func (l *Lease) Slot() (int, bool) { return l.slot, l.options.Slots > 0 }
 // ClusterID returns the id of the cluster that granted the lease. A store refuses the tokens of other clusters.
 func (l *Lease) ClusterID() string { return l.clusterID }
 
-// Proof returns the proof of the grant for stores that check it, or nil if the cluster issues no proofs. A renewal can
-// replace the proof.
+// Proof returns the proof of the grant, with which the store accepts the token without asking the cluster. A renewal
+// can replace the proof.
 func (l *Lease) Proof() []byte {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -76,7 +76,7 @@ func (s *Store) list(ctx context.Context, request storeRequest, prefix string) (
 	}
 }
 
-// send fills in the deadline and the ids, and runs the call.
+// send fills in the ids, and the deadline if the call has none. Then it runs the call.
 func (s *Store) send(ctx context.Context, call *call, request storeRequest) (storeResponse, error) {
 	if err := cmp.Or(
 		checkText("the resource", request.Resource), checkText("the key", request.Key),
@@ -87,7 +87,9 @@ func (s *Store) send(ctx context.Context, call *call, request storeRequest) (sto
 	ctx, unbind := bind(ctx, s.stores.ctx)
 	defer unbind()
 	request.ClusterID = cmp.Or(request.ClusterID, s.config.ClusterID)
-	call.deadline = time.Now().Add(s.config.Timeout)
+	if call.deadline.IsZero() {
+		call.deadline = time.Now().Add(s.config.Timeout)
+	}
 	call.request = func() any {
 		request.DatabaseID = s.stores.currentID()
 		return request

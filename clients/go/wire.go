@@ -198,6 +198,8 @@ type storeRequest struct {
 	Sequence   uint64           `json:"sequence,string,omitempty"`
 	Mutations  []map[string]any `json:"mutations,omitempty"`
 	Key        string           `json:"key,omitempty"`
+	// UnchangedSince is a decimal revision, and is set in each write without a sequence number.
+	UnchangedSince string `json:"unchangedSince,omitempty"`
 	listRequest
 }
 

@@ -136,6 +136,11 @@ export class Call<T> {
     return notApplied("fault", last && isFault(last) ? last.reason : "UNREACHABLE", message);
   }
 
+  /** The time until the deadline, which a blocked event loop can move. */
+  get timeLeft(): number {
+    return this.#deadline - monotonic();
+  }
+
   get #hedgeMax(): number {
     return Math.min(this.#cluster.settings.timeout / 3, HEDGE_MAX);
   }

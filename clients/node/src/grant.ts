@@ -9,7 +9,7 @@ export interface Grant {
   /** The name under which storage compares tokens. */
   readonly fenced_as: string;
   readonly token: number;
-  /** It may be empty, unless the store checks proofs. */
+  /** The cluster that issued the token. It may be empty. */
   readonly cluster_id?: string;
   /** In hex. Keep it out of logs, because it allows writes. */
   readonly proof?: string;

@@ -3,12 +3,13 @@
 import { types } from "node:util";
 import { Call, Cluster, orThrow } from "./call.js";
 import { badField, check, checkKeys, checkResource, checkText } from "./checks.js";
-import { monotonic, sleep } from "./clock.js";
+import { monotonic } from "./clock.js";
 import { type ClientConfig, withDefaults } from "./config.js";
 import { LeaseholdError, LeaseLostError, outcomeUnknown } from "./errors.js";
 import { checkGrant, type Grant } from "./grant.js";
 import { Lease } from "./lease.js";
 import type { Endpoint } from "./transport.js";
+import { UnnumberedWriter } from "./unnumbered.js";
 import { CLOSED, decodeInteger, isFault, toError } from "./wire.js";
 
 const SERVICE = "/leasehold.store.v1.StoreService/";
@@ -93,17 +94,23 @@ export class StoreCalls {
     return entries;
   }
 
-  async send<T>(method: string, request: () => object, mayRetry?: (unsettled: number) => boolean) {
+  async send<T>(
+    method: string,
+    request: () => object,
+    mayRetry?: (unsettled: number) => boolean,
+    timeout = this.stores.settings.timeout,
+  ) {
     for (let isFirst = true; ; isFirst = false) {
       const databaseId = this.#databaseId ?? (await this.#findDatabase());
-      const deadline = monotonic() + this.stores.settings.timeout;
+      const deadline = monotonic() + timeout;
       const message = () => ({ ...request(), databaseId });
       const call = new Call<T>(this.stores, { path: SERVICE + method, deadline, message, mayRetry });
       const outcome = await call.start();
       // If all stores have a new database, it was restored, and its floor refuses the old tokens.
       const isRestored = outcome.failure?.reason === "WRONG_DATABASE";
       if (isRestored && this.#databaseId === databaseId) this.#databaseId = undefined;
-      if (!isRestored || !isFirst || call.unsettled > 0) return { outcome, unsettled: call.unsettled };
+      if (!isRestored || !isFirst || call.unsettled > 0)
+        return { outcome, unsettled: call.unsettled, timeLeft: call.timeLeft };
     }
   }
 
@@ -134,17 +141,20 @@ const lastWrites = new WeakMap<Lease, { sequence: number; ended?: Promise<unknow
  * Reads and writes the keys of one resource, and sends a fencing token with each request. Each slot has its own keys,
  * and a shared lease allows only reads.
  *
- * All methods work after a stop notice. They reject with `LeaseLostError` once the lease is over, or the store has seen
- * a larger token. They reject with `UnavailableError` without a definite response.
+ * All methods work after a stop notice. They reject with `LeaseLostError` once the lease is over, or the store refuses
+ * its token. They reject with `UnavailableError` without a definite response.
  */
 export class FencedStore {
   readonly #calls: StoreCalls;
   readonly #grant: () => Grant;
   readonly #lease?: Lease;
+  /** Sends the writes under a grant from another process, and the records of `once`. */
+  readonly #unnumbered: UnnumberedWriter;
 
   /** @internal */
   constructor(calls: StoreCalls, source: Lease | Grant) {
     this.#calls = calls;
+    this.#unnumbered = new UnnumberedWriter(calls);
     this.#lease = source instanceof Lease ? source : undefined;
     this.#grant = () => (source instanceof Lease ? source.grant() : source);
   }
@@ -153,13 +163,17 @@ export class FencedStore {
    * Reads a key, and makes the store refuse smaller tokens. So no earlier holder can change the value after the read,
    * which makes read-modify-write safe.
    */
-  get(key: string): Promise<Entry | undefined> {
-    return this.#read(() => this.#calls.get(this.#scope, key));
+  async get(key: string): Promise<Entry | undefined> {
+    const entry = await this.#read(() => this.#calls.get(this.#scope, key));
+    if (entry) this.#unnumbered.observe(entry.version);
+    return entry;
   }
 
   /** Like {@link Store.list}, with the protection of {@link get}. */
-  list(prefix = ""): Promise<Entry[]> {
-    return this.#read(() => this.#calls.list(this.#scope, prefix));
+  async list(prefix = ""): Promise<Entry[]> {
+    const entries = await this.#read(() => this.#calls.list(this.#scope, prefix));
+    for (const entry of entries) this.#unnumbered.observe(entry.version);
+    return entries;
   }
 
   /** Sets a value. See {@link write}. */
@@ -179,19 +193,16 @@ export class FencedStore {
 
   /**
    * Applies up to 1,000 mutations atomically, and returns the new version of the changed keys. Without mutations, it
-   * only makes the store refuse smaller tokens. The writes of a lease are applied in the order of their calls.
+   * only makes the store refuse smaller tokens. The writes of a handle are applied in the order of their calls.
    *
-   * After `UnavailableError` or the reason `CLOSED`, the write may have been applied, or may still be. Under a lease, it
-   * is never applied after a later write. After every other error, the data is unchanged.
+   * After `UnavailableError` or the reason `CLOSED`, the write may have been applied, or may still be. But it never
+   * undoes a later write. After every other error, the data is unchanged.
    *
    * @throws VersionMismatchError if a key does not have its `expectedVersion`
    */
   async write(mutations: readonly Mutation[]): Promise<number> {
     const [lease, encoded] = [this.#lease, this.#encode(mutations)];
-    if (!lease) {
-      await sleep(0); // This write cannot be retried, so it must not use a connection that has closed meanwhile.
-      return this.#send(encoded, 0, (unsettled) => unsettled === 0);
-    }
+    if (!lease) return this.#send(encoded, 0, (unsettled) => unsettled === 0);
     const { sequence, ended } = lastWrites.get(lease) ?? { sequence: 0 };
     const version = Promise.resolve(ended).then(() => {
       lease.check();
@@ -237,8 +248,14 @@ export class FencedStore {
 
   async #send(mutations: object[], sequence: number, mayRetry?: (unsettled: number) => boolean): Promise<number> {
     const message = () => ({ ...this.#scope(), sequence, mutations });
-    const { outcome, unsettled } = await this.#calls.send<{ revision?: string }>("Write", message, mayRetry);
-    if (!outcome.failure) return decodeInteger("the version", outcome.response.revision);
+    const { outcome, unsettled } = await (sequence === 0
+      ? this.#unnumbered.send(message, mayRetry)
+      : this.#calls.send<{ revision?: string }>("Write", message, mayRetry));
+    if (!outcome.failure) {
+      const revision = decodeInteger("the version", outcome.response.revision);
+      this.#unnumbered.observe(revision);
+      return revision;
+    }
     const { failure } = outcome;
     const error = this.#reportLoss(toError(failure));
     // The first two refusals use up the sequence number, so all attempts get the same response.
@@ -292,6 +309,9 @@ export class Store implements Disposable {
    * you end the lease or its validity runs out, because other tasks may still work.
    *
    * The writes under a grant from another process have no numbers, so they are retried only if they were not applied.
+   * The handle sends one at a time. Keep it, because its first write can take a second round trip to learn the
+   * resource's revision. A write is sent again if another writer has changed its keys meanwhile. If that goes on for
+   * the client's timeout, the write fails with the reason `CONCURRENT_WRITE`.
    */
   fenced(lease: Lease | Grant): FencedStore {
     return new FencedStore(this.#calls, lease instanceof Lease ? lease : checkGrant(lease));

@@ -34,7 +34,7 @@ describe("the store", { concurrency: 4 }, () => {
     const [proxy, store] = await viaProxy(Store);
     const lease = await client.acquire("a");
     let drops = 1;
-    proxy.edit = (response) => (response.includes("revision") && drops-- > 0 ? null : response);
+    proxy.edit = (response) => (response.includes('"mark"') && drops-- > 0 ? null : response);
     await store.fenced(lease).append("log", "x");
     assert.equal(drops, -1);
 

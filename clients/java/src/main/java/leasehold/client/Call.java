@@ -119,6 +119,11 @@ final class Call {
     return unsettled;
   }
 
+  /** Returns the nanoseconds until the deadline, which a pause of the process can move. */
+  synchronized long timeLeft() {
+    return deadline - System.nanoTime();
+  }
+
   /** Returns the error for a call without a definite response. */
   synchronized Failure summary() {
     String reason = "UNREACHABLE";

@@ -250,7 +250,7 @@ final class Claim {
     return isEndedByApplication;
   }
 
-  /** Returns base64, or "" if the cluster issues no proofs. */
+  /** Returns the newest proof of the grant, in base64. */
   synchronized String proof() {
     return proof;
   }

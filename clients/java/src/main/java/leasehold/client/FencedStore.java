@@ -14,8 +14,8 @@ import leasehold.client.Failure.Kind;
  * has its own keys, and a shared lease allows only reads. It is thread-safe.
  *
  * <p>All methods work after a stop notice, and on an interrupted thread. They throw {@link
- * LeaseLostException} once the lease is over, or the store has seen a larger token. They throw
- * {@link UnavailableException} without a definite response.
+ * LeaseLostException} once the lease is over, or the store refuses its token. They throw {@link
+ * UnavailableException} without a definite response.
  */
 public final class FencedStore {
   /**
@@ -32,6 +32,9 @@ public final class FencedStore {
   private final StoreCalls calls;
   private final Supplier<Grant> grant;
 
+  /** Sends the writes under a grant from another process, and the records of {@link #once}. */
+  private final UnnumberedWriter unnumbered;
+
   /** Null for a grant from another process. */
   private final Lease lease;
 
@@ -40,6 +43,7 @@ public final class FencedStore {
     this.calls = calls;
     this.grant = grant;
     this.lease = lease;
+    unnumbered = new UnnumberedWriter(calls);
   }
 
   /**
@@ -47,12 +51,16 @@ public final class FencedStore {
    * value after the read, which makes read-modify-write safe.
    */
   public Optional<Entry> get(String key) {
-    return read(() -> calls.get(this::scope, key));
+    Optional<Entry> found = read(() -> calls.get(this::scope, key));
+    found.ifPresent(entry -> unnumbered.observe(entry.version()));
+    return found;
   }
 
   /** Like {@link Store#list}, with the protection of {@link #get}. */
   public List<Entry> list(String prefix) {
-    return read(() -> calls.list(this::scope, prefix));
+    List<Entry> entries = read(() -> calls.list(this::scope, prefix));
+    entries.forEach(entry -> unnumbered.observe(entry.version()));
+    return entries;
   }
 
   /** Writes one {@link Mutation#put(String, byte[])}. */
@@ -80,8 +88,8 @@ public final class FencedStore {
    * Without mutations, it only makes the store refuse smaller tokens.
    *
    * <p>After {@link UnavailableException} or the reason {@code CLOSED}, the write may have been
-   * applied, or may still be. Under a lease, it is never applied after a later write. After every
-   * other exception, the data is unchanged.
+   * applied, or may still be. But it never undoes a later write. After every other exception, the
+   * data is unchanged.
    *
    * @throws VersionMismatchException if the condition of a mutation is false
    */
@@ -123,10 +131,15 @@ public final class FencedStore {
 
   private long send(List<Json> changes, long sequence, IntPredicate mayRetry) {
     Supplier<Json> request = () -> scope().set("sequence", sequence).set("mutations", changes);
-    StoreCalls.Result result = calls.send("Write", request, mayRetry);
+    StoreCalls.Result result =
+        sequence == 0
+            ? unnumbered.send(request, mayRetry)
+            : calls.send("Write", request, calls.stores.timeout, mayRetry);
     Failure failure = result.outcome().failure();
     if (failure == null) {
-      return result.outcome().response().number("revision");
+      long revision = result.outcome().response().number("revision");
+      unnumbered.observe(revision);
+      return revision;
     } else if (failure.isStaleToken() && lease != null) {
       lease.claim.loseToStore(failure);
     }

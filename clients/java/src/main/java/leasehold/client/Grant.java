@@ -9,7 +9,7 @@ import java.util.Map;
 public final class Grant {
   final String clusterId;
 
-  /** Hex digits; empty if the cluster issues no proofs. */
+  /** Hex digits. Without a proof, the store accepts only a live lease of the caller. */
   final String proof;
 
   private final String fencedAs;

@@ -19,8 +19,9 @@ final class StoreCalls {
    * The end of a call.
    *
    * @param unsettled the number of attempts that have had an effect, or may still have one
+   * @param timeLeft the unused part of the timeout, in nanoseconds
    */
-  record Result(Outcome outcome, int unsettled) {}
+  record Result(Outcome outcome, int unsettled, long timeLeft) {}
 
   final Cluster stores;
 
@@ -57,11 +58,11 @@ final class StoreCalls {
   }
 
   /** {@code mayRetry} gets the number of attempts that may have had an effect. */
-  Result send(String method, Supplier<Json> request, IntPredicate mayRetry) {
+  Result send(String method, Supplier<Json> request, long timeout, IntPredicate mayRetry) {
     for (boolean isFirst = true; ; isFirst = false) {
       String id = databaseId();
       Supplier<Json> withId = () -> request.get().set("databaseId", id);
-      var call = new Call(stores, SERVICE + method, withId, stores.timeout);
+      var call = new Call(stores, SERVICE + method, withId, timeout);
       Outcome outcome = call.retryingIf(mayRetry).start().outcome.join();
       Failure failure = outcome.failure();
       // If all stores have a new database, it was restored, and its floor refuses the old tokens.
@@ -71,13 +72,13 @@ final class StoreCalls {
         databaseId.compareAndSet(id, null);
       }
       if (!isRestored || !isFirst || call.unsettled() > 0) {
-        return new Result(outcome, call.unsettled());
+        return new Result(outcome, call.unsettled(), call.timeLeft());
       }
     }
   }
 
   private Json read(String method, Supplier<Json> request) {
-    return send(method, request, unsettled -> true).outcome().orThrow().response();
+    return send(method, request, stores.timeout, unsettled -> true).outcome().orThrow().response();
   }
 
   /** At first, it compares the databases of all stores that respond. */

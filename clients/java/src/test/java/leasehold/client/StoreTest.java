@@ -55,7 +55,7 @@ class StoreTest {
     try (var proxy = new Proxy(cluster.environment().get("LEASEHOLD_STORE"));
         var store = new Store(cluster.config().stores(proxy.address()))) {
       var dropsNext = new AtomicBoolean();
-      proxy.edit = (n, it) -> it.contains("revision") && dropsNext.getAndSet(false) ? null : it;
+      proxy.edit = (n, it) -> it.contains("\"mark\"") && dropsNext.getAndSet(false) ? null : it;
       Lease lease = client.request("a").acquire();
 
       store.fenced(lease).write();

@@ -1,0 +1,87 @@
+package leasehold.client;
+
+import java.util.concurrent.atomic.AtomicLong;
+import java.util.concurrent.locks.ReentrantLock;
+import java.util.function.IntPredicate;
+import java.util.function.Supplier;
+import leasehold.client.Failure.Kind;
+import leasehold.client.StoreCalls.Result;
+
+/**
+ * Sends the writes of one handle that have no sequence number.
+ *
+ * <p>Such a write is conditional: it carries the newest revision of its resource that the handle
+ * has seen, and the store refuses it if one of its keys may have changed since. Only a call that is
+ * still running sends its write again, with the refusal's revision. So a write that was given up
+ * never undoes a later one.
+ */
+final class UnnumberedWriter {
+  private final StoreCalls calls;
+  private final AtomicLong revision = new AtomicLong();
+
+  /** Admits one write at a time, because concurrent ones would refuse each other. */
+  private final ReentrantLock turn = new ReentrantLock(true);
+
+  /** When the last fault has ended a write. It is protected by {@link #turn}. */
+  private long failedAt = System.nanoTime();
+
+  UnnumberedWriter(StoreCalls calls) {
+    this.calls = calls;
+  }
+
+  /** Records a revision of the handle's resource, or the version of one of its keys. */
+  void observe(long seen) {
+    revision.updateAndGet(known -> Long.compareUnsigned(seen, known) > 0 ? seen : known);
+  }
+
+  /** {@code mayRetry} gets the number of attempts that may have had an effect. */
+  Result send(Supplier<Json> request, IntPredicate mayRetry) {
+    long calledAt = System.nanoTime();
+    turn.lock();
+    try {
+      // The wait for the turn counts only in an outage, so that a long queue is no error.
+      long waited = failedAt - calledAt > 0 ? System.nanoTime() - calledAt : 0;
+      long timeout = calls.stores.timeout - waited;
+      if (!isEnough(timeout)) {
+        String message = "the write was not sent, because an earlier one got no definite answer";
+        throw Failure.notApplied(Kind.FAULT, "UNREACHABLE", message).toException();
+      }
+      return sendWithin(timeout, request, mayRetry);
+    } finally {
+      turn.unlock();
+    }
+  }
+
+  /** Sends the write again after each CONCURRENT_WRITE, until the timeout has passed. */
+  private Result sendWithin(long timeout, Supplier<Json> request, IntPredicate mayRetry) {
+    for (int unsettled = 0; ; ) {
+      long since = revision.get();
+      Result result;
+      try {
+        result =
+            calls.send(
+                "Write", () -> request.get().set("unchangedSince", since), timeout, mayRetry);
+      } catch (UnavailableException e) {
+        failedAt = System.nanoTime();
+        throw e;
+      }
+      unsettled += result.unsettled();
+      timeout = result.timeLeft();
+      Failure failure = result.outcome().failure();
+      if (failure == null) {
+        observe(result.outcome().response().number("revision"));
+      } else if (failure.isFault()) {
+        failedAt = System.nanoTime();
+      } else if (failure.is("CONCURRENT_WRITE") && isEnough(timeout) && mayRetry.test(unsettled)) {
+        observe(Long.parseUnsignedLong(failure.metadata().get("revision")));
+        continue;
+      }
+      return new Result(result.outcome(), unsettled, timeout);
+    }
+  }
+
+  /** No write is sent in the last tenth, because a timeout would make its outcome unknown. */
+  private boolean isEnough(long timeLeft) {
+    return timeLeft > calls.stores.timeout / 10;
+  }
+}
