@@ -265,9 +265,14 @@ async fn load(args: &LoadArgs) -> Result<(), Failure> {
             write_over(way, &settings, &links, shares.collect()).await?
         }
         System::BusyResource => {
-            let links = BusyResource::open(endpoints, settings.connections)?;
-            let shares = vec![vec![("bench/busy".to_owned(), postgres::TOKEN)]; settings.clients];
-            write_over(way, &settings, &links, shares).await?
+            // `endpoints` are the stores. Their cluster is in LEASEHOLD_ENDPOINTS.
+            let lease = leasehold_client::Client::from_env()?.acquire("bench/busy").await?;
+            let (clients, grant) = (settings.clients, lease.grant());
+            let links = BusyResource::open(endpoints, settings.connections, clients, &grant)?;
+            let shares = vec![vec![(grant.fenced_as, grant.token.get())]; clients];
+            let report = write_over(way, &settings, &links, shares).await?;
+            lease.release().await?;
+            report
         }
     };
     for line in report.lines() {

@@ -2,10 +2,11 @@
 //! before its response.
 //!
 //! With `--over library` or `session`, the client library pipelines the writes on WriteStreams.
-//! With `--over unary`, each write is a separate call, as from a program without the library. The
-//! tokens are real, because each resource is acquired and released once before the run. The `write`
-//! row shows the latency of the writes.
+//! With `--over unary`, each write is a separate call, as from a program without the library. Each
+//! write has the token and the proof of a lease, which the client library holds during the run. The
+//! `write` row shows the latency of the writes.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,17 +14,16 @@ use bytes::Bytes;
 use leasehold_api::pb::store::v1::mutation::Operation;
 use leasehold_api::pb::store::v1::store_service_client::StoreServiceClient;
 use leasehold_api::pb::store::v1::{self as pb, Put, WriteRequest};
+use leasehold_api::proof_to_wire;
 use leasehold_client::internal::Channel;
-use leasehold_client::types::FencingToken;
-use leasehold_client::{ClientConfig, Mutation, StoreClient};
+use leasehold_client::{ClientConfig, Grant, LeaseGuard, Mutation, StoreClient};
 
-use super::renew::{Holder, acquire_all, release_all};
 use crate::error::Error;
 use crate::link::dial::connect;
 use crate::link::wire::NOT_ANSWERED;
-use crate::locks::{OpError, Write, Writes};
+use crate::locks::{Locks, OpError, Write, Writes};
 use crate::recorder::{Row, outcome};
-use crate::run::Run;
+use crate::run::{Run, in_parallel};
 use crate::settings::Transport;
 use crate::time::Clock;
 
@@ -31,7 +31,14 @@ const KEY: &str = "value";
 
 /// A connection to the store, shared by many clients.
 #[derive(Clone, Debug)]
-enum StoreLink {
+struct StoreLink {
+    connection: Connection,
+    /// The grant of each resource.
+    grants: Arc<HashMap<String, Grant>>,
+}
+
+#[derive(Clone, Debug)]
+enum Connection {
     Library(StoreClient),
     Unary(StoreServiceClient<Channel>, Duration),
 }
@@ -41,10 +48,46 @@ pub(crate) async fn run(run: &Run) -> Result<Vec<Row>, Error> {
         let why = "the `store` workload needs a store; pass --store HOST:PORT".to_owned();
         return Err(Error::Setting { flag: "--store", why });
     };
-    let holders = acquire_all(run, &run.links().await?, &Arc::default()).await?;
-    let shares: Vec<_> = holders.iter().map(Holder::leases).collect();
-    release_all(holders).await;
-    Ok(write_over(run, &links(run, address).await?, shares).await)
+    let clients = run.library_clients().await?;
+    let leases = acquire_shares(run, &clients).await?;
+    let grants = leases.iter().flatten().map(|lease| (lease.resource().to_owned(), lease.grant()));
+    let links = links(run, address, Arc::new(grants.collect())).await?;
+    let tokens = |share: &Vec<Arc<LeaseGuard>>| {
+        share.iter().map(|lease| (lease.resource().to_owned(), lease.token().get())).collect()
+    };
+    let rows = write_over(run, &links, leases.iter().map(tokens).collect()).await;
+    let releasing = run.clients(&clients).zip(leases).map(|(client, share)| async move {
+        for lease in share {
+            // The remaining leases are released in the background, or expire.
+            if Locks::release(&client.link, "", lease).await.is_err() {
+                return;
+            }
+        }
+    });
+    in_parallel(releasing).await;
+    Ok(rows)
+}
+
+/// Lets each client acquire its resources. Fails if a client gets none.
+async fn acquire_shares(
+    run: &Run,
+    clients: &[leasehold_client::Client],
+) -> Result<Vec<Vec<Arc<LeaseGuard>>>, Error> {
+    let acquiring = run.clients(clients).enumerate().map(|(at, client)| {
+        let resources = run.resources_of_client(at);
+        async move {
+            let mut share = Vec::new();
+            for resource in resources {
+                share.extend(client.acquire(&resource, Duration::ZERO).await);
+            }
+            share
+        }
+    });
+    let shares = in_parallel(acquiring).await;
+    if shares.iter().any(Vec::is_empty) {
+        return Err(Error::Unavailable("store: a client could not acquire any lease".to_owned()));
+    }
+    Ok(shares)
 }
 
 /// Makes client n write to the resources in `shares[n]`, each with its token.
@@ -72,27 +115,33 @@ pub(crate) async fn write_over<W: Writes>(
     load.recorder.read()
 }
 
-async fn links(run: &Run, address: &str) -> Result<Vec<StoreLink>, Error> {
+async fn links(
+    run: &Run,
+    address: &str,
+    grants: Arc<HashMap<String, Grant>>,
+) -> Result<Vec<StoreLink>, Error> {
     let unavailable = |why: String| Error::Unavailable(format!("{address}: {why}"));
+    let cluster_id = grants.values().next().map(|it| it.cluster_id.clone()).unwrap_or_default();
     let mut links = Vec::new();
     for _ in 0..run.settings.connections.min(run.settings.clients) {
         // Connect even when the library is used, to fail fast if the store is down.
         let channel = connect(&run.target, address).await.map_err(unavailable)?;
-        links.push(match run.settings.over {
+        let connection = match run.settings.over {
             Transport::Unary | Transport::Http => {
-                StoreLink::Unary(StoreServiceClient::new(channel), run.settings.timeout)
+                Connection::Unary(StoreServiceClient::new(channel), run.settings.timeout)
             }
             Transport::Session | Transport::Library => {
                 let store = StoreClient::with_config(ClientConfig {
                     endpoints: vec![address.to_owned()],
-                    cluster_id: String::new(),
+                    cluster_id: cluster_id.clone(),
                     request_timeout: run.settings.timeout,
                     connector: run.target.connector.clone(),
                     ..ClientConfig::default()
                 });
-                StoreLink::Library(store.map_err(|bad| unavailable(bad.to_string()))?)
+                Connection::Library(store.map_err(|bad| unavailable(bad.to_string()))?)
             }
-        });
+        };
+        links.push(StoreLink { connection, grants: Arc::clone(&grants) });
     }
     Ok(links)
 }
@@ -100,19 +149,27 @@ async fn links(run: &Run, address: &str) -> Result<Vec<StoreLink>, Error> {
 impl Writes for StoreLink {
     async fn write(&self, write: Write<'_>) -> Result<(), OpError> {
         let Write { resource, token, sequence, value } = write;
-        match self {
-            Self::Library(store) => {
-                let token = FencingToken::new(token).expect("a lease has a token");
+        let grant = &self.grants[resource];
+        match &self.connection {
+            Connection::Library(store) => {
+                let store = store.with_proof(grant.proof);
                 let put = vec![Mutation::put(KEY, value.clone())];
-                let written = store.write_with(resource, token, sequence, put).await;
+                let written = store.write_with(resource, grant.token, sequence, put).await;
                 written.map(drop).map_err(|error| OpError(error.reason()))
             }
-            Self::Unary(store, timeout) => {
+            Connection::Unary(store, timeout) => {
                 let put = Operation::Put(Put { key: KEY.to_owned(), value: value.clone() });
                 let mutations = vec![pb::Mutation { operation: Some(put), expected_version: None }];
                 let (mut store, resource) = (store.clone(), resource.to_owned());
-                let write =
-                    WriteRequest { resource, token, sequence, mutations, ..Default::default() };
+                let write = WriteRequest {
+                    resource,
+                    token,
+                    sequence,
+                    mutations,
+                    cluster_id: grant.cluster_id.clone(),
+                    proof: grant.proof.map(proof_to_wire).unwrap_or_default(),
+                    ..Default::default()
+                };
                 let written = tokio::time::timeout(*timeout, store.write(write)).await;
                 written.or(Err(NOT_ANSWERED))?.map(drop).map_err(|status| OpError::from(&status))
             }
