@@ -21,24 +21,30 @@ use tonic::transport::Endpoint;
 
 use crate::harness::{Cluster, Options, TIMEOUT, binary};
 
-/// A directory with certificates, an access file and keys for proofs.
+/// A directory with certificates and an access file.
 pub(crate) struct SecurityFiles(tempfile::TempDir);
 
 const ALL_PERMISSIONS: &str = r#"resources = [""]
 may = ["hold", "inspect", "read", "write", "force", "admin"]
 "#;
 
+/// The rule for the store, which asks the cluster about tokens.
+const STORE_RULE: &str = r#"[[rule]]
+principals = ["cn:store"]
+resources = [""]
+may = ["store"]
+"#;
+
 impl SecurityFiles {
     pub(crate) fn new() -> Self {
         let files = Self(tempfile::tempdir().unwrap());
-        files.create_certificates("certs", &["ann", "bob"]);
+        files.create_certificates("certs", &["ann", "bob", "store"]);
         let rules = format!(
             "[[rule]]\nprincipals = [\"anonymous\", \"cn:ann\"]\n{ALL_PERMISSIONS}
              [[rule]]\nprincipals = [\"cn:bob\"]\nresources = [\"jobs/\"]\n\
              may = [\"hold\", \"inspect\"]\n"
         );
-        files.write("access.toml", &rules);
-        files.write("grant.keys", &"a1".repeat(32));
+        files.write("access.toml", &format!("{rules}{STORE_RULE}"));
         files
     }
 
@@ -72,19 +78,26 @@ impl SecurityFiles {
     }
 
     pub(crate) fn options(&self) -> Options {
-        let keys = format!(
-            "access = \"{}\"\ngrant_keys = \"{}\"\n",
-            self.path("access.toml").display(),
-            self.path("grant.keys").display()
-        );
+        let keys = format!("access = \"{}\"\n", self.path("access.toml").display());
         let tls = self.tls("tls", ["server", "ca"], true);
         let peer_tls = self.tls("peer_tls", ["peer", "peer-ca"], false);
         Options {
             node_config: format!("{tls}{peer_tls}"),
             store_config: format!("{keys}{tls}"),
+            store_credentials: self.credentials("store"),
             node_keys: keys,
             ..Options::default()
         }
+    }
+
+    /// The variables with which a process connects as this client.
+    fn credentials(&self, client: &str) -> Vec<(&'static str, std::path::PathBuf)> {
+        let certs = self.path("certs");
+        vec![
+            ("LEASEHOLD_CA", certs.join("ca.pem")),
+            ("LEASEHOLD_CERT", certs.join(format!("{client}.pem"))),
+            ("LEASEHOLD_KEY", certs.join(format!("{client}.key"))),
+        ]
     }
 
     pub(crate) fn connector(&self, client: &str) -> TlsConnector {
@@ -108,10 +121,7 @@ impl SecurityFiles {
     /// Runs `leasehold` as this client.
     pub(crate) async fn cli(&self, cluster: &Cluster, client: &str, arguments: &[&str]) -> Output {
         let mut command = cluster.command(&[&["--timeout=1m"], arguments].concat());
-        let certs = self.path("certs");
-        command.env("LEASEHOLD_CA", certs.join("ca.pem"));
-        command.env("LEASEHOLD_CERT", certs.join(format!("{client}.pem")));
-        command.env("LEASEHOLD_KEY", certs.join(format!("{client}.key")));
+        command.envs(self.credentials(client));
         tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap()
     }
 }

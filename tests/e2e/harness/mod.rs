@@ -59,6 +59,8 @@ pub struct Options {
     pub node_keys: String,
     /// Keys and sections of the store's config.
     pub store_config: String,
+    /// The variables with the store's credentials for the cluster.
+    pub store_credentials: Vec<(&'static str, PathBuf)>,
     /// Creates the stderr of each daemon. Without it, stderr goes to a file.
     pub stderr: Option<fn() -> Stdio>,
 }
@@ -74,6 +76,7 @@ impl Cluster {
         let setup = Setup {
             node_config: format!("{}\n{}", options.node_keys, options.node_config),
             store_config: options.store_config,
+            store_credentials: options.store_credentials,
             stderr: options
                 .stderr
                 .map(|open| Arc::new(move |_: &testkit::Process| Ok(open())) as _),

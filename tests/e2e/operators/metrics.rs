@@ -156,13 +156,14 @@ async fn the_commit_delay_of_a_renewal_does_not_count_as_request_latency() {
 #[tokio::test]
 async fn each_event_updates_its_metric_and_clients_cannot_increase_cardinality() {
     let files = SecurityFiles::new();
-    let Options { node_keys, node_config, store_config, .. } = files.options();
+    let Options { node_keys, node_config, store_config, store_credentials, .. } = files.options();
     let settings = "[timing]\nheartbeat = '500ms'\nelection_min = '4s'\nelection_max = '5s'\n\
                     [cluster]\nclaims_max = 6\n";
     let options = Options {
         node_keys: format!("{PREFIXES}{node_keys}"),
         node_config: format!("{node_config}{settings}{HTTP}"),
-        store_config: format!("{PREFIXES}{}{HTTP}", store_config.replace("grant_keys", "# ")),
+        store_config: format!("{PREFIXES}{store_config}{HTTP}"),
+        store_credentials,
         stderr: None,
     };
     let mut cluster = Cluster::start_with(3, options).await;
@@ -210,9 +211,9 @@ async fn each_event_updates_its_metric_and_clients_cannot_increase_cardinality()
     ];
     tracker.wait_for(&cluster, &changes).await;
     let new = run_ok(&cluster, "acquire jobs/b --ttl 1h").await;
+    run_ok(&cluster, &format!("data put jobs/b k v --token {new}")).await;
     run_ok(&cluster, &format!("release jobs/b --token {new}")).await;
     tracker.wait_for(&cluster, &["claims_ended_total{prefix=jobs/,reason=released} +1"]).await;
-    run_ok(&cluster, &format!("data put jobs/b k v --token {new}")).await;
     assert_eq!(run(&cluster, &format!("data put jobs/b k v --token {old}")).await.0, 73);
     tracker.wait_for(&cluster, &["stale_refusals_total{prefix=jobs/} +"]).await;
     renew_late(&cluster).await;
@@ -242,8 +243,8 @@ async fn each_event_updates_its_metric_and_clients_cannot_increase_cardinality()
         .await;
     run_ok(&cluster, &format!("release jobs/g --token {shard}")).await;
     tracker.wait_for(&cluster, &["unowned_shards -9"]).await;
-    files.write("grant.keys", "no key");
-    tracker.wait_for(&cluster, &["file_invalid +3"]).await;
+    files.write("access.toml", "no rules");
+    tracker.wait_for(&cluster, &["file_invalid +4"]).await;
     super::doctor::sign(&files, "server", "127.0.0.1", 4000);
     let changes =
         ["certificate_expiry_timestamp_seconds +", "certificate_remaining_lifetime_ratio -"];

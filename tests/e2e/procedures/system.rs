@@ -128,7 +128,6 @@ impl<'a> System<'a> {
                     sequence: 1,
                     cluster_id: self.model.cluster.clone().unwrap().id,
                     database_id: 0,
-                    unchanged_since: None,
                     step: Some(Step::Begin(RestoreBegin { previous_restore_id })),
                 };
                 let mut admin = StoreAdminServiceClient::new(wire::channel(store.address));

@@ -91,7 +91,7 @@ async fn each_port_accepts_and_identifies_exactly_the_clients_that_its_tls_confi
     files.write("bearer", "secret");
     let bearer = format!("[[bearer]]\nname = 'ci'\nsha256 = '{}'", sha256("secret"));
     files.write("access.toml", &format!("[[rule]]\nprincipals = ['*']\n{ALL_PERMISSIONS}{bearer}"));
-    let access = Protection::load(Some(&files.path("access.toml")), None, false).unwrap().rules;
+    let access = Protection::load(Some(&files.path("access.toml")), false).unwrap().rules;
 
     let nameless = TlsFiles { ca: Some(files.path("ca.pem")), ..TlsFiles::default() };
     let member = |name, keys| Arc::new(section(&files, name, keys).connector().unwrap().unwrap());

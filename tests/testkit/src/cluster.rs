@@ -1,5 +1,6 @@
 //! Lease nodes and stores as real processes, started and initialised as an operator does.
 
+use std::ffi::OsStr;
 use std::net::SocketAddr;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
@@ -41,6 +42,8 @@ pub struct Setup {
     pub node_config: String,
     /// TOML to append to each store's config.
     pub store_config: String,
+    /// The variables with each store's credentials for the cluster, such as `LEASEHOLD_CERT`.
+    pub store_credentials: Vec<(&'static str, PathBuf)>,
     /// Builds the command that starts the named daemon, for example inside a network namespace.
     pub command: CommandFactory,
     /// Opens the stderr for each start of a daemon. Without it, stderr goes to the log.
@@ -57,6 +60,7 @@ impl Setup {
             data: "",
             node_config: String::new(),
             store_config: String::new(),
+            store_credentials: Vec::new(),
             command: Box::new(|_, binary| Command::new(binary)),
             stderr: None,
         }
@@ -96,6 +100,11 @@ impl Daemon {
     pub fn start(&self) -> io::Result<()> {
         let stderr = self.stderr.as_ref().map(|open| open(self)).transpose()?;
         self.spawn(&mut self.command.lock(), stderr)
+    }
+
+    /// Sets an environment variable for the next starts.
+    pub fn set_variable(&self, name: &str, value: impl AsRef<OsStr>) {
+        self.command.lock().env(name, value);
     }
 
     /// Empties the data directory. The directory stays, because it can be a mounted file system.
@@ -184,10 +193,16 @@ impl Cluster {
         Ok(())
     }
 
-    /// Writes the config of one more store, but does not start it.
+    /// Writes the config of one more store, but does not start it. The store is a client of the
+    /// nodes that were added before it.
     pub fn add_store(&mut self, name: &str, address: SocketAddr) -> io::Result<()> {
         let config = format!("listen = \"{address}\"\n{}\n", self.setup.store_config);
-        self.stores.push(self.daemon(name, address, None, &config)?);
+        let store = self.daemon(name, address, None, &config)?;
+        store.set_variable("LEASEHOLD_ENDPOINTS", self.endpoints().join(","));
+        for (variable, file) in &self.setup.store_credentials {
+            store.set_variable(variable, file);
+        }
+        self.stores.push(store);
         Ok(())
     }
 
@@ -231,8 +246,7 @@ impl Cluster {
         self.bind_stores().await
     }
 
-    /// Binds the stores to the cluster. Unlike `cluster init`, this sets no floor, so that tests
-    /// can use small tokens.
+    /// Binds the stores to the cluster. Unlike `cluster init`, this sets no floor.
     pub async fn bind_stores(&self) -> Outcome<()> {
         self.wait_for_stores().await?;
         let statuses = join_all(self.nodes.iter().map(Daemon::status)).await.into_iter().flatten();
