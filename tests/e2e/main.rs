@@ -35,4 +35,5 @@ mod transports;
 mod unnumbered_writes;
 mod usage;
 mod watchdog;
+mod witness;
 mod wrong_address;

@@ -1,10 +1,14 @@
 //! The cluster as its attacker sees it, and attackers that run in parallel.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
+use leasehold_api::duration_from_std;
+use leasehold_api::pb::lease::v1::AcquireRequest;
+use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::task::JoinSet;
 use tonic::transport::{Channel, Endpoint};
@@ -83,6 +87,21 @@ impl Target {
     /// The index of a follower.
     pub(crate) fn follower_position(&self) -> usize {
         (self.leader + 1) % self.cluster.nodes.len()
+    }
+
+    /// Acquires a lease that outlasts the attack, and returns its token. A repeated call returns the
+    /// same token.
+    pub(crate) async fn token(&self, resource: &str) -> Outcome<u64> {
+        let id = BuildHasherDefault::<DefaultHasher>::new().hash_one(resource);
+        let request = AcquireRequest {
+            resource: resource.into(),
+            holder: "attacker".into(),
+            request_id: u128::from(id).to_le_bytes().to_vec().into(),
+            ttl: Some(duration_from_std(Duration::from_secs(3_600))),
+            ..Default::default()
+        };
+        let answer = LeaseServiceClient::new(self.channel(self.leader())).acquire(request).await?;
+        Ok(answer.into_inner().lease.ok_or("the response has no lease")?.token)
     }
 
     pub(crate) fn store(&self) -> SocketAddr {

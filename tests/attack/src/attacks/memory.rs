@@ -50,7 +50,7 @@ pub(crate) async fn unread_values(target: Target) -> Outcome<()> {
     };
     let write = store::WriteRequest {
         resource: resource.clone(),
-        token: 1,
+        token: target.token(&resource).await?,
         mutations: vec![mutation],
         ..Default::default()
     };

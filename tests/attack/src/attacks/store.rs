@@ -20,7 +20,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) async fn full_disk(target: Target) -> Outcome<()> {
     const RESOURCE: &str = "full-disk";
     let client = StoreClient::new(&target.store().to_string())?;
-    let token = FencingToken::new(1).ok_or("1 is a token")?;
+    let token = FencingToken::new(target.token(RESOURCE).await?).ok_or("the token is 0")?;
     let write =
         |value: Vec<u8>| client.write_with(RESOURCE, token, 0, vec![Mutation::put(KEY, value)]);
     write(b"before".to_vec()).await?;
@@ -63,10 +63,11 @@ pub(crate) async fn full_disk(target: Target) -> Outcome<()> {
 pub(crate) async fn appends(target: Target) -> Outcome<()> {
     let attacker = |target: Target, number: usize| async move {
         let resource = format!("appends/{number}");
+        let token = target.token(&resource).await?;
         let mut wire = RawClient::open(&target, target.store()).await?;
         let request = |mutations| store::WriteRequest {
             resource: resource.clone(),
-            token: 1,
+            token,
             mutations,
             ..Default::default()
         };

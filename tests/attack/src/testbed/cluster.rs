@@ -86,9 +86,6 @@ impl Cluster {
             true => tls_section(&directory.join(CERTIFICATES), binary)?,
             false => String::new(),
         };
-        // Enables proofs, because they make each response more expensive for a node.
-        let keys = directory.join("grant.keys");
-        std::fs::write(&keys, "7".repeat(64))?;
         let Setup { snapshot_entries, cluster_settings, open_files, .. } = setup;
         let (keep, logs) = (snapshot_entries / 10, Arc::new(Logs::new(setup.stderr)));
         let opener = Arc::clone(&logs);
@@ -98,8 +95,7 @@ impl Cluster {
             // Uses long election timeouts, so that a busy machine does not look like a successful
             // attack.
             node_config: format!(
-                "grant_keys = {keys:?}\n\
-                 [timing]\nheartbeat = \"100ms\"\nelection_min = \"500ms\"\nelection_max = \"1s\"\n\
+                "[timing]\nheartbeat = \"100ms\"\nelection_min = \"500ms\"\nelection_max = \"1s\"\n\
                  [snapshots]\nentries = {snapshot_entries}\nkeep_entries = {keep}\n\
                  [cluster]\n{cluster_settings}\n{tls}"
             ),

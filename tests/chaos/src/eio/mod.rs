@@ -49,10 +49,12 @@ pub(crate) async fn run(args: EioArgs) -> Outcome<bool> {
         loop {
             let below = directory.path().join(format!("{script:?}-{call}"));
             std::fs::create_dir_all(&below)?;
+            let (daemon, node) = traced::daemons_for(script, &network, &below, &binary)?;
             let mut trial = FsyncFailureTest {
                 network: &network,
                 binary: &binary,
-                daemon: traced::daemon_for(script, &network, &below, &binary)?,
+                daemon,
+                node,
                 script,
                 trace: below.join("strace.log"),
                 call,
@@ -80,6 +82,8 @@ struct FsyncFailureTest<'a> {
     network: &'a Network,
     binary: &'a Path,
     daemon: Daemon,
+    /// The node of a store. It runs on after the error, so it unbinds a store that has lost a step.
+    node: Option<Daemon>,
     script: Script,
     trace: PathBuf,
     call: u64,
@@ -95,7 +99,7 @@ impl FsyncFailureTest<'_> {
             traced::command(self.network, &self.daemon, self.binary, &self.trace, &options);
         self.daemon.spawn(&mut command, None)?;
         let address = format!("http://{}", self.daemon.address);
-        let sent = self.script.play(&address, &self.daemon, TIMEOUT).await?;
+        let sent = self.script.play(&address, &self.daemon, self.node.as_ref(), TIMEOUT).await?;
         let errors = errors::errors(&self.trace)?;
         let title = format!("{:?}, sync {}", self.script, self.call);
         if let Some(first) = errors.iter().min() {
@@ -115,7 +119,7 @@ impl FsyncFailureTest<'_> {
         }
         traced::end(&self.daemon).await?;
         self.daemon.start()?;
-        match self.script.read_back(&address, &sent, TIMEOUT).await {
+        match self.script.read_back(&address, &sent, self.node.as_ref(), TIMEOUT).await {
             Ok(lost) => failures.extend(lost.into_iter().map(|lost| format!("{title}: {lost}"))),
             Err(error) => {
                 let logs = self.daemon.log_tail();

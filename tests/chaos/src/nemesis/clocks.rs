@@ -1,5 +1,5 @@
-//! Shifts the wall clocks of hosts by up to 35 years. This must have no effect, because no decision
-//! depends on wall-clock time.
+//! Shifts the wall clocks of hosts by up to 35 years. Tokens may skip, but no lease may end
+//! early or late.
 
 use crate::Outcome;
 use crate::testbed::Testbed;

@@ -54,12 +54,15 @@ pub(super) async fn leader_to_minority(testbed: &mut Testbed) -> Outcome<()> {
     hold(testbed, "partitions of the leader to a minority", &between(&[leader], away)).await
 }
 
-/// Cuts some clients off from all nodes or from all stores.
+/// Cuts some clients off from all nodes or from all stores. Stores are clients of the nodes too.
 pub(super) async fn isolate_clients(testbed: &mut Testbed) -> Outcome<()> {
     let mut clients = testbed.network.hosts_of("client");
     testbed.random.shuffle(&mut clients);
     clients.truncate(testbed.random.usize(1..=clients.len()));
     let servers = if testbed.random.bool() {
+        clients.extend(
+            testbed.network.hosts_of("store").into_iter().filter(|_| testbed.random.bool()),
+        );
         testbed.network.hosts_of("node")
     } else {
         testbed.network.hosts_of("store")

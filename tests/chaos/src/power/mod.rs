@@ -66,7 +66,8 @@ pub(crate) async fn run(args: PowerArgs) -> Outcome<bool> {
         let again = below.join("again");
         std::fs::create_dir_all(&again)?;
         let mut trial = PowerCutTest {
-            daemon: traced::daemon_for(script, &network, &again, &binary)?,
+            // A store restarts without its node, which knows the end of the script.
+            daemon: traced::daemons_for(script, &network, &again, &binary)?.0,
             script,
             sent: &sent,
         };
@@ -114,12 +115,12 @@ async fn record(
     binary: &Path,
 ) -> Outcome<(Vec<Attempt>, Vec<Syscall>, CreatedDirectories)> {
     std::fs::create_dir_all(directory)?;
-    let daemon = traced::daemon_for(script, network, directory, binary)?;
+    let (daemon, node) = traced::daemons_for(script, network, directory, binary)?;
     let log = directory.join("strace.log");
     let mut command = traced::command(network, &daemon, binary, &log, calls::OPTIONS);
     daemon.spawn(&mut command, None)?;
     let address = format!("http://{}", daemon.address);
-    let sent = script.play(&address, &daemon, TIMEOUT).await?;
+    let sent = script.play(&address, &daemon, node.as_ref(), TIMEOUT).await?;
     traced::end(&daemon).await?;
     let log = std::fs::read_to_string(&log)?;
     Ok((sent, calls::read(&log, &daemon.data)?, calls::created_directories(&log, &daemon.data)?))
@@ -148,7 +149,7 @@ impl PowerCutTest<'_> {
         tally.add("acknowledged before", sent.len() as u64);
         self.daemon.start()?;
         let address = format!("http://{}", self.daemon.address);
-        let lost = match self.script.read_back(&address, &sent, timeout).await {
+        let lost = match self.script.read_back(&address, &sent, None, timeout).await {
             Ok(lost) => lost.into_iter().next(),
             Err(error) => {
                 let logs = self.daemon.log_tail();

@@ -35,19 +35,20 @@ pub(crate) fn command(
     command
 }
 
-/// Returns the daemon of [`SINGLE_NODE`] that the script tests.
-pub(crate) fn daemon_for(
+/// Returns the daemon of [`SINGLE_NODE`] that the script tests. For a store, also returns its node.
+pub(crate) fn daemons_for(
     script: Script,
     network: &Network,
     directory: &Path,
     binary: &Path,
-) -> Outcome<Daemon> {
+) -> Outcome<(Daemon, Option<Daemon>)> {
     let cluster = cluster::prepare(SINGLE_NODE, network, directory, binary)?;
-    let daemon = match script {
-        Script::Lease => cluster.nodes.into_iter().next(),
-        Script::Store => cluster.stores.into_iter().next(),
+    let node = cluster.nodes.into_iter().next();
+    let (daemon, node) = match script {
+        Script::Lease => (node, None),
+        Script::Store => (cluster.stores.into_iter().next(), node),
     };
-    Ok(daemon.ok_or("the cluster has no such daemon")?)
+    Ok((daemon.ok_or("the cluster has no such daemon")?, node))
 }
 
 /// Kills the traced program first and then strace, because the program could otherwise outlive

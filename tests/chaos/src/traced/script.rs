@@ -13,7 +13,7 @@ use leasehold_api::pb::store::v1::store_service_client::StoreServiceClient;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::Outcome;
-use leasehold_testkit::Daemon;
+use leasehold_testkit::{self as testkit, Daemon};
 
 /// The number of requests. They are sent one after the other, so that each needs its own fsyncs.
 const REQUESTS: u64 = 12;
@@ -35,20 +35,24 @@ pub(crate) struct Attempt {
     /// When the response arrived.
     pub(crate) answered_at: Duration,
     pub(crate) acknowledged: bool,
-    /// The granted token, or 0.
+    /// The token of the request's lease, or 0.
     token: u64,
 }
 
 impl Script {
-    /// Retries each request until it is acknowledged. Returns early if the daemon exits.
+    /// Retries each request until it is acknowledged. Returns early if the daemon exits. Starts
+    /// the `node` of a store.
     pub(crate) async fn play(
         self,
         address: &str,
         daemon: &Daemon,
+        node: Option<&Daemon>,
         timeout: Duration,
     ) -> Outcome<Vec<Attempt>> {
         let channel = Endpoint::from_shared(address.to_owned())?.connect_lazy();
         let deadline = Instant::now() + timeout;
+        node.map(Daemon::start).transpose()?;
+        let node = node.map(|node| testkit::channel(node.address));
         let mut sent: Vec<Attempt> = Vec::new();
         let mut number = 0;
         while number < REQUESTS {
@@ -59,9 +63,8 @@ impl Script {
                 return Err(format!("{self:?} neither serves nor exits").into());
             }
             let sent_at = SystemTime::now().duration_since(UNIX_EPOCH)?;
-            let answer =
-                tokio::time::timeout(REQUEST_TIMEOUT, self.send_request(channel.clone(), number))
-                    .await;
+            let request = send_request(channel.clone(), node.clone(), number);
+            let answer = tokio::time::timeout(REQUEST_TIMEOUT, request).await;
             let answered_at = SystemTime::now().duration_since(UNIX_EPOCH)?;
             let name = format!("request {number}");
             let one =
@@ -75,40 +78,12 @@ impl Script {
                 // idempotent.
                 Ok(Err(_)) | Err(_) => {
                     sent.push(one(false, 0));
-                    self.init(&channel).await;
+                    self.init(&channel, node.as_ref()).await;
                     tokio::time::sleep(Duration::from_millis(20)).await;
                 }
             }
         }
         Ok(sent)
-    }
-
-    async fn send_request(self, channel: Channel, number: u64) -> Result<u64, tonic::Status> {
-        match self {
-            Self::Lease => {
-                let request = acquire(number);
-                let answer = LeaseServiceClient::new(channel).acquire(request).await?.into_inner();
-                Ok(answer.lease.unwrap_or_default().token)
-            }
-            Self::Store => {
-                let put = store::Put { key: "k".into(), value: number.to_string().into() };
-                let request = store::WriteRequest {
-                    resource: "r".into(),
-                    token: number / 4 + 1,
-                    sequence: number % 4 + 1,
-                    mutations: vec![store::Mutation {
-                        operation: Some(store::mutation::Operation::Put(put)),
-                        expected_version: None,
-                    }],
-                    cluster_id: String::new(),
-                    proof: Default::default(),
-                    database_id: 0,
-                    unchanged_since: None,
-                };
-                StoreServiceClient::new(channel).write(request).await?;
-                Ok(0)
-            }
-        }
     }
 
     /// Asks a restarted daemon for everything that it acknowledged. Returns descriptions of what is
@@ -117,10 +92,12 @@ impl Script {
         self,
         address: &str,
         sent: &[Attempt],
+        node: Option<&Daemon>,
         timeout: Duration,
     ) -> Outcome<Vec<String>> {
         let channel = Endpoint::from_shared(address.to_owned())?.connect_lazy();
         let deadline = Instant::now() + timeout;
+        let node = node.map(|node| testkit::channel(node.address));
         let kept: Vec<&Attempt> = sent.iter().filter(|one| one.acknowledged).collect();
         loop {
             let asked = async {
@@ -139,7 +116,7 @@ impl Script {
                     // Initialises the daemon only if it has acknowledged nothing. Otherwise it must
                     // remember its cluster.
                     if kept.is_empty() {
-                        self.init(&channel).await;
+                        self.init(&channel, node.as_ref()).await;
                     }
                     tokio::time::sleep(Duration::from_millis(20)).await;
                 }
@@ -148,35 +125,77 @@ impl Script {
     }
 
     /// Initialises a single-node cluster or binds the store, if necessary.
-    async fn init(self, channel: &Channel) {
+    async fn init(self, channel: &Channel, node: Option<&Channel>) {
         let found = async {
-            if self == Self::Store {
-                let cluster_id = "script".into();
-                let adopt = store::AdoptRequest {
-                    cluster_id,
-                    first_token: 1,
-                    database_id: 0,
-                    is_new_cluster: true,
-                };
-                return StoreAdminServiceClient::new(channel.clone()).adopt(adopt).await.map(drop);
-            }
-            let mut node = AdminServiceClient::new(channel.clone());
-            let info = node.node_info(admin::NodeInfoRequest {}).await?.into_inner();
-            if info.cluster_id.is_empty() {
-                let members = info.node.into_iter().collect();
-                node.init(admin::InitRequest {
-                    members,
-                    first_token: 1,
-                    skip_wait: true,
-                    ..Default::default()
-                })
-                .await?;
-            }
-            Ok::<(), tonic::Status>(())
+            let cluster_id = match (self, node) {
+                (Self::Lease, _) => return init_node(channel).await.map(drop),
+                (Self::Store, Some(node)) => init_node(node).await?,
+                (Self::Store, None) => "absent".into(),
+            };
+            let adopt = store::AdoptRequest {
+                cluster_id,
+                first_token: 1,
+                database_id: 0,
+                is_new_cluster: true,
+            };
+            StoreAdminServiceClient::new(channel.clone()).adopt(adopt).await.map(drop)
         };
         // Errors are ignored, because the caller retries until the daemon serves.
         let _ = tokio::time::timeout(REQUEST_TIMEOUT, found).await;
     }
+}
+
+/// Initialises a single-node cluster, if necessary. Returns its id.
+async fn init_node(channel: &Channel) -> Result<String, tonic::Status> {
+    let mut node = AdminServiceClient::new(channel.clone());
+    loop {
+        let info = node.node_info(admin::NodeInfoRequest {}).await?.into_inner();
+        if !info.cluster_id.is_empty() {
+            return Ok(info.cluster_id);
+        }
+        let members = info.node.into_iter().collect();
+        node.init(admin::InitRequest {
+            members,
+            first_token: 1,
+            skip_wait: true,
+            ..Default::default()
+        })
+        .await?;
+    }
+}
+
+/// Acquires a lease. If the daemon is a store with this `node`, writes under a lease instead, and
+/// takes a new one for every fourth write. Returns the lease's token.
+async fn send_request(
+    channel: Channel,
+    node: Option<Channel>,
+    number: u64,
+) -> Result<u64, tonic::Status> {
+    let Some(node) = node else {
+        let answer = LeaseServiceClient::new(channel).acquire(acquire(number)).await?;
+        return Ok(answer.into_inner().lease.unwrap_or_default().token);
+    };
+    let mut leases = LeaseServiceClient::new(node);
+    if let Some(previous) = (number / 4).checked_sub(1) {
+        let request_id = acquire(previous).request_id;
+        leases.cancel(lease::CancelRequest { request_id, ..Default::default() }).await?;
+    }
+    let request = lease::AcquireRequest { resource: "r".into(), ..acquire(number / 4) };
+    let lease = leases.acquire(request).await?.into_inner().lease.unwrap_or_default();
+    let put = store::Put { key: "k".into(), value: number.to_string().into() };
+    let request = store::WriteRequest {
+        resource: lease.resource,
+        token: lease.token,
+        proof: lease.proof,
+        sequence: number % 4 + 1,
+        mutations: vec![store::Mutation {
+            operation: Some(store::mutation::Operation::Put(put)),
+            expected_version: None,
+        }],
+        ..Default::default()
+    };
+    StoreServiceClient::new(channel).write(request).await?;
+    Ok(lease.token)
 }
 
 fn acquire(number: u64) -> lease::AcquireRequest {
