@@ -77,16 +77,19 @@ impl Site {
         self.leases().release(request).await.unwrap();
     }
 
+    /// The cluster's count for the store's database.
+    async fn published_count(&self, store: &Daemon) -> Option<u64> {
+        let mut client = WitnessServiceClient::new(channel(self.parts().0.address));
+        let counters = client.list_counters(ListCountersRequest {}).await.ok()?.into_inner();
+        Some(counters.counters.get(&status(store).await.counter_id)?.count)
+    }
+
     /// Writes, and waits until the cluster has a step of the counter that covers the write.
     async fn write_and_publish(&self, store: &Daemon, lease: &Lease) -> u64 {
         let before = status(store).await.counter_count;
         let version = write(store, lease).await.unwrap();
         eventually("the step in the cluster", async || {
-            let StatusResponse { counter_id, counter_count, .. } = status(store).await;
-            let mut client = WitnessServiceClient::new(channel(self.parts().0.address));
-            let counters = client.list_counters(ListCountersRequest {}).await.ok()?.into_inner();
-            let published = counters.counters.get(&counter_id)?.count;
-            (counter_count > before && published == counter_count).then_some(())
+            self.published_count(store).await.filter(|count| *count > before)
         })
         .await;
         version
@@ -341,6 +344,20 @@ async fn an_additional_store_replaces_none_and_its_successor_must_name_one() {
     assert!(format!("{output:?}").contains(&format!("{lost} (not in contact)")), "{output:?}");
     site.run(second, 0, &format!("{adopt} --replaces {lost}"));
     assert_eq!(site.write_and_publish(first, &lease).await, 2);
+}
+
+#[tokio::test]
+async fn a_repeated_init_retires_the_store_that_an_empty_one_replaces() {
+    let site = Site::start("").await;
+    let (node, first, second) = site.parts();
+    eventually("the counter", async || site.published_count(first).await).await;
+    first.kill().unwrap();
+    restart(second).await;
+    site.run(second, 0, &format!("cluster init --single {}", node.address));
+    let lease = site.acquire("r").await;
+    assert_eq!(write(second, &lease).await, Ok(1));
+    restart(first).await;
+    assert_eq!(write(first, &lease).await, refused("UNBOUND"));
 }
 
 #[tokio::test]

@@ -1,7 +1,7 @@
 //! Admin operations on a store: binding, pruning, and repair after data loss or a forged token.
 
 use leasehold_api::duration_from_response;
-use leasehold_api::pb::admin::v1::{NodeInfoRequest, NodeInfoResponse};
+use leasehold_api::pb::admin::v1::{BackupResponse, NodeInfoRequest, NodeInfoResponse};
 use leasehold_api::pb::store::v1 as pb;
 use leasehold_api::pb::store::v1::store_admin_service_client::StoreAdminServiceClient;
 use leasehold_client::internal::{
@@ -98,7 +98,8 @@ impl Admin {
     }
 
     /// Binds an unbound store to the cluster that [`init`](Self::init) has just returned. Returns
-    /// false without binding if the store may have lost high-water marks of that cluster.
+    /// false without binding if the store may have lost high-water marks of that cluster, or if
+    /// another store is in use.
     ///
     /// `before` is the store's status from before the call to `init`.
     pub async fn bind_new_store(
@@ -119,10 +120,16 @@ impl Admin {
         if !duration_from_response(grace_period).is_zero() {
             return Ok(false);
         }
+        let replaced = match admin.find_replaced(before, None, None).await {
+            // Only the operator knows whether this store replaces another one.
+            Err(Error::Usage(_)) => return Ok(false),
+            replaced => replaced?,
+        };
         let backup = admin.backup().await?;
         if backup.next_token.saturating_sub(backup.skipped_tokens) > first_token {
             return Ok(false);
         }
+        admin.retire(replaced).await?;
         // A cluster that went back has forgotten its grants, but has skipped their tokens.
         send_adopt(store, before, &cluster.cluster_id, (backup.next_token, true))
             .await
@@ -181,9 +188,11 @@ impl Admin {
             admin.retire(admin.find_replaced(&status, None, replaces).await?).await?;
         }
         // Read again, because the replaced store may have accepted tokens until now.
-        let floor = if lacks_marks { admin.backup().await?.next_token } else { first_token };
+        let BackupResponse { next_token, skipped_tokens, .. } = admin.backup().await?;
+        let floor = if lacks_marks { next_token } else { first_token };
         send_adopt(store, &status, cluster_id, (floor, false)).await?;
-        let refuses_holders = floor > first_token.max(status.floor);
+        let above_granted = next_token.saturating_sub(skipped_tokens);
+        let refuses_holders = floor.min(above_granted) > first_token.max(status.floor);
         Ok(Adoption {
             cluster_id: cluster_id.to_owned(),
             floor: floor.max(status.floor),

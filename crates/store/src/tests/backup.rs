@@ -11,10 +11,13 @@ use leasehold_host::{Context, DaemonKind, Monitor};
 
 use super::*;
 use crate::pipeline::Pipeline;
+use crate::witness::Witness;
 
 fn pipeline(store: &Store) -> (Arc<Pipeline>, Context) {
     let monitor = Monitor::new(DaemonKind::Store, Default::default(), Arc::new(MachineClock));
-    let pipeline = Pipeline::new(store.clone(), Default::default(), monitor);
+    // Its task does not run, because backups and restores do not ask the cluster.
+    let (witness, _) = Witness::new(store.clone(), Default::default(), Default::default());
+    let pipeline = Pipeline::new(store.clone(), witness, Default::default(), monitor);
     let context = pipeline.protection.context(&tonic::Request::new(()));
     (pipeline, context)
 }

@@ -217,7 +217,8 @@ impl Witness {
     }
 
     fn last_error(&self) -> String {
-        let silent = || format!("no answer from {}", self.config.endpoints.join(", "));
+        let silent =
+            || format!("no answer from its database, or from {}", self.config.endpoints.join(", "));
         self.state.lock().error.clone().unwrap_or_else(silent)
     }
 

@@ -18,7 +18,7 @@ use crate::rules::{Comparison, Counter, CounterChange, Metadata, Published, Requ
 /// Why a poll has ended early.
 #[derive(Debug, thiserror::Error)]
 enum PollError {
-    #[error(transparent)]
+    #[error("it needs its database for that: {0}")]
     Database(#[from] Problem),
     #[error(transparent)]
     Cluster(#[from] leasehold_client::Error),
@@ -72,13 +72,12 @@ impl Poller {
 
     async fn poll_and_report(&mut self) {
         let error = match self.poll().await {
-            Ok(()) => None,
-            // Requests and the readiness check report the faults of the database.
-            Err(PollError::Database(error)) => {
-                debug!(%error, "the counter of the database was not read or changed");
+            // Another store on this database has changed the counter or the binding first.
+            Err(PollError::Database(Problem::Store(refusal))) => {
+                debug!(%refusal, "the counter of the database was not changed");
                 return self.waiting.clear();
             }
-            Err(error) => Some(error.to_string()),
+            result => result.err().map(|error| error.to_string()),
         };
         match (std::mem::replace(&mut self.witness.state.lock().error, error.clone()), error) {
             (None, Some(why)) => warn!(why, "the store cannot ask its cluster"),

@@ -21,7 +21,6 @@ fn healthy() -> Vec<FakeServer> {
 }
 
 fn protect(server: &mut FakeServer) {
-    set_keys(server, "ab");
     server.diagnosis.access_digest = "1".into();
 }
 
@@ -93,8 +92,6 @@ async fn each_fault_of_a_machine_is_reported_from_its_threshold_on() {
         (|it| it.diagnosis.accepts_plain_text = true, "Warning NO_TLS"),
         (|it| it.diagnosis.version = "2".into(), "Warning SERVERS_DIFFER"),
         (|it| it.diagnosis.access_digest = "2".into(), "Warning SERVERS_DIFFER"),
-        (|it| set_keys(it, "ba"), "Warning SERVERS_DIFFER"),
-        (|it| set_keys(it, "a"), "Warning SERVERS_DIFFER"),
         (|it| use_limit(it, 40), ""),
         (|it| use_limit(it, 41), "Warning NEAR_LIMIT"),
         (|it| it.diagnosis.limit_refusals.push(LimitRefusal::default()), "Warning LIMIT_REACHED"),
