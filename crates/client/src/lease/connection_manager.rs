@@ -213,6 +213,10 @@ impl ConnectionManager {
         if let Problem::Fault(fault) = problem {
             self.endpoints.learn_from(fault);
         }
+        // Only a node without a cluster refuses a session for this reason.
+        if let Problem::Fault(Fault::NoLeader { .. }) = problem {
+            self.identity.announce_leases(address);
+        }
         self.endpoints.failed(address, self.at(&now));
         self.schedule_redial(claims);
         match problem {

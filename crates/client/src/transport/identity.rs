@@ -24,7 +24,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use leasehold_api::pb::lease::v1::cluster_service_client::ClusterServiceClient;
 use leasehold_api::pb::lease::v1::{NodeRole, StatusRequest};
-use leasehold_net::{endpoint, no_response_message};
+use leasehold_net::{endpoint, for_cluster, no_response_message};
 use leasehold_types::{Address, ClusterId, Fault};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -377,6 +377,19 @@ impl Identity {
             }
         };
         (address, answer, took)
+    }
+
+    /// Tells a node without a cluster that this client still holds leases, so that `cluster init`
+    /// demands a grace period. The node refuses the call, but remembers its cluster id.
+    pub(crate) fn announce_leases(&self, address: &Address) {
+        let own = self.state.lock().own.clone();
+        let Some(own) = own.filter(|_| Arc::strong_count(&self.leases) > 1) else { return };
+        let CheckedConfig { connector, runtime, connect_timeout, .. } = &self.config;
+        let (timers, limit) = (runtime.clone(), *connect_timeout);
+        let channel = connector.connect_lazily(endpoint(address, limit, KEEPALIVE));
+        let mut node = ClusterServiceClient::new(for_cluster(channel, Some(&own)));
+        let call = async move { drop(timers.timeout(limit, node.status(StatusRequest {})).await) };
+        runtime.spawn(call.boxed());
     }
 
     fn may_switch_cluster(&self) -> bool {
