@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use leasehold_clock::{Clock, MachineClock, Reading};
 use leasehold_core::{Answer, Command, DataVersion, LeaseState, Settings};
@@ -115,7 +116,7 @@ async fn a_leader_skips_only_to_a_time_that_a_majority_has_reached() {
     while let leader = cluster.leader().await
         && leader != ahead
     {
-        cluster.settle().await;
+        tokio::time::sleep(Duration::from_millis(5)).await;
         cluster.node(leader).transfer_leadership_to(|id| id.0 == ahead).await;
     }
     assert_eq!(grant(cluster.node(ahead), "r", 60_000).await.get(), START + MINUTE);
