@@ -39,6 +39,18 @@ pub enum ServeError {
         #[source]
         source: IdentityError,
     },
+    /// The data directory has a format that no release reads.
+    #[error(
+        "a build before version 0.1.0 wrote the data directory {}, so this version cannot open it. \
+         Nothing was changed. To move the cluster, start its nodes with the old version, and run \
+         `leasehold cluster backup FILE` with that version. Then stop these nodes, start this \
+         version on empty data directories, and run `leasehold cluster restore FILE`",
+        path.display()
+    )]
+    Prerelease {
+        /// The directory.
+        path: PathBuf,
+    },
     /// The data of a stopped node cannot be read.
     #[error("the data directory cannot be read")]
     Read(#[source] StartError),

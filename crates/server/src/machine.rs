@@ -1,12 +1,13 @@
 //! The disk, clock, network and threads of a node.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use leasehold_clock::{Clock, MachineClock};
 use leasehold_disk::{BootId, Disk, DiskId, MachineDisk};
 use leasehold_host::{Incoming, incoming, listen};
 use leasehold_net::{Connector, TcpConnector};
-use leasehold_raft::{Execution, Runtime};
+use leasehold_raft::{Execution, Runtime, is_prerelease_disk};
 use tokio::net::TcpListener;
 
 use crate::config::Config;
@@ -37,14 +38,15 @@ impl Machine {
     /// threads.
     ///
     /// # Errors
-    /// [`ServeError::OpenDisk`], [`ServeError::Random`], [`ServeError::Load`].
+    /// [`ServeError::OpenDisk`], [`ServeError::Prerelease`], [`ServeError::Random`],
+    /// [`ServeError::Load`].
     pub fn open(config: &Config) -> Result<Self, ServeError> {
         let connector: Arc<dyn Connector> = match config.peer_tls.connector()? {
             Some(tls) => Arc::new(tls),
             None => Arc::new(TcpConnector),
         };
         Ok(Self {
-            disk: Arc::new(MachineDisk::open(&config.data_dir)?),
+            disk: open_disk(&config.data_dir)?,
             fresh_disk: DiskId(random()?),
             boot: BootId(random()?),
             clock: Arc::new(MachineClock),
@@ -52,6 +54,16 @@ impl Machine {
             runtime: Runtime::tokio(),
             execution: Execution::Threads,
         })
+    }
+}
+
+/// Opens and locks a data directory. Checks its format first, because a start writes to the
+/// directory before it reads the log.
+pub(crate) fn open_disk(data_dir: &Path) -> Result<Arc<dyn Disk>, ServeError> {
+    let disk = MachineDisk::open(data_dir)?;
+    match is_prerelease_disk(&disk) {
+        true => Err(ServeError::Prerelease { path: data_dir.to_owned() }),
+        false => Ok(Arc::new(disk)),
     }
 }
 

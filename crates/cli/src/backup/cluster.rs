@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::input::Input;
-use super::kind::{Backup, START_BYTES};
+use super::kind::{Backup, START_BYTES, describe_time};
 use crate::exit::Failure;
-use crate::output::{Show, format_duration, ms};
+use crate::output::{Show, format_duration, ms, say};
 
 /// The version of the file format.
 const FORMAT: u64 = 1;
@@ -23,7 +23,8 @@ const FORMAT: u64 = 1;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ClusterBackup {
     pub(crate) cluster_id: String,
-    /// When the file was written. Empty for a data directory.
+    /// When the file was written. Empty for a data directory, and before version 0.1.0.
+    #[serde(default)]
     pub(crate) time: String,
     /// The cluster's next token. It is larger than every token issued before the backup.
     pub(crate) next_token: u64,
@@ -38,6 +39,8 @@ pub(crate) struct ClusterBackup {
 pub(crate) struct LongLease {
     resource: String,
     holder: String,
+    /// The alias is its name before version 0.1.0.
+    #[serde(alias = "ttl_ms")]
     ttl_plus_lock_delay_ms: u64,
 }
 
@@ -64,6 +67,7 @@ impl From<BackupResponse> for ClusterBackup {
 impl Show for ClusterBackup {
     fn text(&self) -> String {
         let Self { cluster_id, time, next_token, claims, .. } = self;
+        let time = describe_time(time);
         format!("cluster {cluster_id} at {time}: {claims} claims, next token {next_token}")
     }
 }
@@ -77,8 +81,8 @@ impl Backup for ClusterBackup {
         document.is_ok_and(|document| document.get("leasehold_cluster_backup").is_some())
     }
 
-    fn source_of(start: &[u8]) -> Option<String> {
-        Some(Self::verify(start).ok()?.cluster_id)
+    fn source_of(file: impl Read) -> Option<String> {
+        Some(Self::verify(file).ok()?.cluster_id)
     }
 
     fn verify(file: impl Read) -> Result<Self, String> {
@@ -104,7 +108,9 @@ impl Backup for ClusterBackup {
                  is \"{computed}\"; use another backup"
             ));
         }
-        Self::deserialize(backup).map_err(|error| error.to_string())
+        let mut backup = Self::deserialize(backup).map_err(|error| error.to_string())?;
+        backup.translate_prerelease_settings();
+        Ok(backup)
     }
 
     fn source(&self) -> String {
@@ -135,6 +141,26 @@ impl ClusterBackup {
         }
         Self::verify(Input::open(path, timeout)?)
             .map_err(|why| Failure::usage(format!("cannot restore from {}: {why}", path.display())))
+    }
+
+    /// Translates the settings of a build before 0.1.0, so that they keep their effect.
+    fn translate_prerelease_settings(&mut self) {
+        let settings = &mut self.settings;
+        let Some(retention) = settings.remove("ended_memory") else { return };
+        settings.insert("request_id_retention".into(), retention);
+        if let Some(count) = settings.remove("ended_memory_max") {
+            settings.insert("request_ids_retained_max".into(), count);
+        }
+        if settings.get("waiters_per_client_max").is_some_and(|count| count == "0") {
+            let replaced = settings.insert("waiters_per_resource_max".into(), "0".into());
+            if let Some(replaced) = replaced.filter(|count| count != "0") {
+                say(&format!(
+                    "leasehold: the backup forbids waiting with waiters_per_client_max = 0, which \
+                     now means no limit. So waiters_per_resource_max is read as 0 instead of \
+                     {replaced}"
+                ));
+            }
+        }
     }
 
     /// Describes the leases in the backup that can outlast `time`. `None` if there are none.

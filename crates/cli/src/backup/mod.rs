@@ -7,6 +7,8 @@ mod cluster;
 mod input;
 mod kind;
 mod store;
+mod store_error;
+mod store_format_1;
 mod target;
 
 pub(crate) use cluster::ClusterBackup;

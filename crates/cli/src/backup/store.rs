@@ -13,7 +13,8 @@
 //! checksum is the CRC-32C of all earlier bytes except the checksums. So it also detects a part
 //! that is missing, out of order, or from another file.
 
-use std::io::{self, Read};
+use std::fs::File;
+use std::io::{self, Cursor, Read, Seek};
 use std::time::{Duration, Instant};
 
 use leasehold_api::pb::store::v1 as pb;
@@ -21,7 +22,9 @@ use prost::Message;
 use prost::bytes::Bytes;
 use serde::Serialize;
 
-use super::kind::Backup;
+use super::kind::{Backup, describe_time};
+use super::store_error::BadBackup;
+use super::store_format_1;
 use crate::output::{Show, rfc3339, say};
 
 const HEAD: &[u8] = b"leasehold data backup 2\n";
@@ -35,6 +38,7 @@ const REPORT_EVERY: Duration = Duration::from_secs(2);
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct StoreBackup {
     cluster_id: String,
+    /// Empty in format 1.
     time: String,
     keys: u64,
     /// The number of resources with keys.
@@ -72,6 +76,7 @@ impl Show for StoreBackup {
     fn text(&self) -> String {
         let Self { cluster_id, time, keys, resources, bytes, highest_token, highest_floor, .. } =
             self;
+        let time = describe_time(time);
         format!(
             "store of cluster {cluster_id} at {time}: {keys} keys, {resources} resources, {bytes} \
              bytes, highest token {highest_token}, highest floor {highest_floor}"
@@ -87,23 +92,17 @@ impl Backup for StoreBackup {
         start.starts_with(MAGIC)
     }
 
-    fn source_of(start: &[u8]) -> Option<String> {
-        Some(StoreBackupReader::new(start).ok()?.summary.source())
+    fn source_of(file: impl Read) -> Option<String> {
+        let mut reader = StoreBackupReader::new(file).ok()?;
+        if reader.status.is_none() {
+            reader = reader.read_to_end().ok()?;
+        }
+        Some(reader.summary.source())
     }
 
     fn verify(file: impl Read) -> Result<Self, String> {
-        let mut reader = StoreBackupReader::new(file).map_err(|why| why.to_string())?;
-        let mut reported = Instant::now();
-        while reader.next().map_err(|why| why.to_string())?.is_some() {
-            if reported.elapsed() >= REPORT_EVERY {
-                say(&format!(
-                    "leasehold: verified {} of {} keys",
-                    reader.summary.keys, reader.status.keys
-                ));
-                reported = Instant::now();
-            }
-        }
-        Ok(reader.summary)
+        let read = StoreBackupReader::new(file).and_then(StoreBackupReader::read_to_end);
+        read.map(|reader| reader.summary).map_err(|why| why.to_string())
     }
 
     /// Includes the database, because a cluster can have several stores, and an emptied store must
@@ -139,65 +138,129 @@ impl StoreBackupWriter {
     }
 }
 
-/// Why a file cannot be read as a backup.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum BadBackup {
-    #[error("it cannot be read: {0}")]
-    Read(io::Error),
-    #[error(
-        "it is not a store backup of this version; pass a file of `leasehold data backup`, and \
-         decompress it first if it is compressed"
-    )]
-    Foreign,
-    #[error(
-        "it ends too early, because the backup was interrupted or the file was truncated; use \
-         another backup"
-    )]
-    Cut,
-    #[error("it is damaged in or after byte {0}; use another backup")]
-    Damaged(u64),
+/// Reads and checks the parts of a backup of any format.
+pub(crate) struct StoreBackupReader<R> {
+    parts: AnyParts<R>,
+    summary: StoreBackup,
+    /// The store's status at the time of the backup. Format 1 has it only in its last part.
+    status: Option<pb::StatusResponse>,
 }
 
-/// Reads and checks the parts of a backup.
-pub(crate) struct StoreBackupReader<R> {
-    file: R,
-    /// The end of the last intact part.
-    position: u64,
-    checksum: u32,
-    summary: StoreBackup,
-    /// The store's status at the time of the backup.
-    pub(crate) status: pb::StatusResponse,
+enum AnyParts<R> {
+    Format1(store_format_1::Parts<R>),
+    Format2(Parts<R>),
+}
+
+impl StoreBackupReader<Box<dyn Read + Send>> {
+    /// Opens a backup for a restore, which needs the store's status before the entries. `file` is
+    /// a second handle of `input`, unless that is a pipe. It is verified first, because a damaged
+    /// file must not leave an unfinished restore behind.
+    pub(crate) fn for_restore(
+        mut input: impl Read + Send + 'static,
+        file: Option<File>,
+    ) -> Result<(Self, pb::StatusResponse), BadBackup> {
+        let head = read_head(&mut input)?;
+        let is_status_last = head == store_format_1::HEAD;
+        let mut input: Box<dyn Read + Send> = Box::new(Cursor::new(head).chain(input));
+        let verified = match file {
+            Some(file) => StoreBackupReader::new(file)?.read_to_end()?.status,
+            None if is_status_last => {
+                let mut copy = copy_to_temporary_file(&mut input).map_err(BadBackup::Copy)?;
+                let status = StoreBackupReader::new(&copy)?.read_to_end()?.status;
+                copy.rewind().map_err(BadBackup::Copy)?;
+                input = Box::new(copy);
+                status
+            }
+            None => None,
+        };
+        let mut reader = Self::new(input)?;
+        reader.status = reader.status.or(verified);
+        let status = reader.status.clone().ok_or(BadBackup::Replaced)?;
+        Ok((reader, status))
+    }
 }
 
 impl<R: Read> StoreBackupReader<R> {
-    pub(crate) fn new(mut file: R) -> Result<Self, BadBackup> {
-        let (mut head, mut time) = (Vec::new(), [0; 8]);
-        (&mut file).take(HEAD.len() as u64).read_to_end(&mut head).map_err(BadBackup::Read)?;
-        if head != HEAD {
-            return Err(BadBackup::Foreign);
-        }
-        let (summary, status) = Default::default();
-        let mut reader =
-            Self { file, position: 0, checksum: crc32c::crc32c(HEAD), summary, status };
-        reader.fill(&mut time)?;
-        reader.status = reader.part()?.status.ok_or(BadBackup::Damaged(0))?;
-        reader.position += (HEAD.len() + time.len()) as u64;
-        reader.summary.time = rfc3339(u64::from_le_bytes(time));
-        Ok(reader)
+    fn new(mut file: R) -> Result<Self, BadBackup> {
+        let mut summary = StoreBackup::default();
+        let (parts, status) = match &read_head(&mut file)?[..] {
+            store_format_1::HEAD => (AnyParts::Format1(store_format_1::Parts::new(file)), None),
+            HEAD => {
+                let mut parts = Parts { file, position: 0, checksum: crc32c::crc32c(HEAD) };
+                let mut time = [0; 8];
+                parts.fill(&mut time)?;
+                let first = parts.next()?;
+                parts.position += (HEAD.len() + time.len()) as u64;
+                summary.time = rfc3339(u64::from_le_bytes(time));
+                summary.add(&first);
+                (AnyParts::Format2(parts), Some(first.status.ok_or(BadBackup::Damaged(0))?))
+            }
+            _ => return Err(BadBackup::Foreign),
+        };
+        Ok(Self { parts, summary, status })
     }
 
     /// The entries of the next part. `None` after the last key, if the file ends there.
     pub(crate) fn next(&mut self) -> Result<Option<Vec<pb::BackupEntry>>, BadBackup> {
-        if self.summary.keys < self.status.keys {
-            return Ok(Some(self.part()?.entries));
-        }
-        match self.file.read(&mut [0]).map_err(BadBackup::Read)? {
-            0 if self.summary.keys == self.status.keys => Ok(None),
-            _ => Err(BadBackup::Damaged(self.position)),
+        let keys = self.status.as_ref().map_or(0, |status| status.keys);
+        let part = match &mut self.parts {
+            AnyParts::Format1(parts) => parts.next()?,
+            AnyParts::Format2(parts) if self.summary.keys < keys => parts.next()?,
+            AnyParts::Format2(parts) => {
+                return match parts.file.read(&mut [0])? {
+                    0 if self.summary.keys == keys => Ok(None),
+                    _ => Err(BadBackup::Damaged(parts.position)),
+                };
+            }
+        };
+        self.summary.add(&part);
+        match (&self.parts, part.status) {
+            (AnyParts::Format1(_), Some(last)) => match self.status.get_or_insert(last.clone()) {
+                known if *known == last => Ok(None),
+                _ => Err(BadBackup::Replaced),
+            },
+            _ => Ok(Some(part.entries)),
         }
     }
 
-    fn part(&mut self) -> Result<pb::BackupResponse, BadBackup> {
+    /// Checks the remaining parts, and reports its progress.
+    fn read_to_end(mut self) -> Result<Self, BadBackup> {
+        let mut reported = Instant::now();
+        while self.next()?.is_some() {
+            if reported.elapsed() >= REPORT_EVERY {
+                let of =
+                    self.status.as_ref().map_or(String::new(), |it| format!(" of {}", it.keys));
+                say(&format!("leasehold: verified {}{of} keys", self.summary.keys));
+                reported = Instant::now();
+            }
+        }
+        Ok(self)
+    }
+}
+
+fn read_head(file: &mut impl Read) -> Result<Vec<u8>, BadBackup> {
+    let mut head = Vec::new();
+    file.take(HEAD.len() as u64).read_to_end(&mut head)?;
+    Ok(head)
+}
+
+/// The file has no name, so it disappears with the process.
+fn copy_to_temporary_file(input: &mut impl Read) -> io::Result<File> {
+    let mut copy = tempfile::tempfile()?;
+    io::copy(input, &mut copy)?;
+    copy.rewind().map(|()| copy)
+}
+
+/// Reads the parts of the current format, and checks their checksums.
+struct Parts<R> {
+    file: R,
+    /// The end of the last intact part.
+    position: u64,
+    checksum: u32,
+}
+
+impl<R: Read> Parts<R> {
+    fn next(&mut self) -> Result<pb::BackupResponse, BadBackup> {
         let (mut number, damaged) = ([0; 4], BadBackup::Damaged(self.position));
         self.fill(&mut number)?;
         let length = u32::from_le_bytes(number) as usize;
@@ -206,22 +269,15 @@ impl<R: Read> StoreBackupReader<R> {
         }
         let mut message = vec![0; length];
         self.fill(&mut message)?;
-        let checksum = self.checksum;
-        self.fill(&mut number)?;
-        self.checksum = checksum;
-        let is_intact = number == checksum.to_le_bytes();
+        self.file.read_exact(&mut number)?;
+        let is_intact = number == self.checksum.to_le_bytes();
         let part = is_intact.then(|| pb::BackupResponse::decode(Bytes::from(message)).ok());
-        let part = part.flatten().ok_or(damaged)?;
         self.position += 8 + length as u64;
-        self.summary.add(&part);
-        Ok(part)
+        part.flatten().ok_or(damaged)
     }
 
     fn fill(&mut self, bytes: &mut [u8]) -> Result<(), BadBackup> {
-        self.file.read_exact(bytes).map_err(|error| match error.kind() {
-            io::ErrorKind::UnexpectedEof => BadBackup::Cut,
-            _ => BadBackup::Read(error),
-        })?;
+        self.file.read_exact(bytes)?;
         self.checksum = crc32c::crc32c_append(self.checksum, bytes);
         Ok(())
     }
@@ -266,5 +322,54 @@ mod tests {
         for bytes in flipped.chain(cut).chain(reordered).chain([mixed]) {
             assert!(StoreBackup::verify(&bytes[..]).is_err(), "{bytes:?}");
         }
+    }
+
+    /// The head and the encoded parts of a backup in format 1 with three keys.
+    fn parts_of_format_1(cluster_id: &str) -> Vec<Vec<u8>> {
+        let with_key = |(resource, key): (&str, &str)| {
+            let entry =
+                Some(pb::Entry { key: key.into(), value: "v".into(), version: 1, token: 1 });
+            let entries = vec![pb::BackupEntry { resource: resource.into(), entry, creator: 0 }];
+            pb::BackupResponse { entries, status: None }
+        };
+        let status =
+            pb::StatusResponse { cluster_id: cluster_id.into(), keys: 3, ..Default::default() };
+        let last = pb::BackupResponse { entries: Vec::new(), status: Some(status) };
+        let parts = [("a", "1"), ("a", "2"), ("b", "1")].map(with_key).into_iter().chain([last]);
+        let sealed = parts.map(|part| leasehold_api::seal(&part));
+        let framed = sealed.map(|it| [&(it.len() as u32).to_le_bytes()[..], &it].concat());
+        [store_format_1::HEAD.to_vec()].into_iter().chain(framed).collect()
+    }
+
+    #[test]
+    fn only_the_unchanged_file_of_format_1_passes_verification() {
+        let parts = parts_of_format_1("home");
+        let whole = parts.concat();
+        let summary = StoreBackup::verify(&whole[..]).expect("it is intact");
+        assert_eq!((summary.keys, summary.resources, &*summary.cluster_id), (3, 2, "home"));
+        assert_eq!(StoreBackup::source_of(&whole[..]), Some(summary.source()));
+        let flipped = (0..8 * whole.len()).map(|bit| {
+            let mut bytes = whole.clone();
+            bytes[bit / 8] ^= 1 << (bit % 8);
+            bytes
+        });
+        let cut = (0..whole.len()).map(|length| whole[..length].to_vec());
+        let orders: [&[usize]; 4] =
+            [&[0, 1, 3, 4], &[0, 2, 1, 3, 4], &[0, 1, 1, 3, 4], &[0, 1, 2, 3, 4, 4]];
+        let reordered =
+            orders.map(|order| order.iter().flat_map(|at| parts[*at].clone()).collect());
+        for bytes in flipped.chain(cut).chain(reordered) {
+            assert!(StoreBackup::verify(&bytes[..]).is_err(), "{bytes:?}");
+        }
+    }
+
+    #[test]
+    fn a_restore_fails_if_a_file_of_format_1_was_replaced_after_its_verification() {
+        let verified = copy_to_temporary_file(&mut &parts_of_format_1("home").concat()[..]);
+        let input = Cursor::new(parts_of_format_1("away").concat());
+        let opened = StoreBackupReader::for_restore(input, Some(verified.expect("there is room")));
+        let (reader, status) = opened.expect("the verified file is intact");
+        assert_eq!(status.cluster_id, "home");
+        assert!(matches!(reader.read_to_end(), Err(BadBackup::Replaced)));
     }
 }

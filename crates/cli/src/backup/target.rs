@@ -289,7 +289,9 @@ fn source_of_replaced<B: Backup>(path: &Path) -> Result<Option<String>, Failure>
         return Ok(None);
     }
     match path.is_file().then(|| start_of(path)).transpose().map_err(at_path)? {
-        Some(start) if start.is_empty() || B::is_backup(&start) => Ok(B::source_of(&start)),
+        Some(start) if start.is_empty() || B::is_backup(&start) => {
+            Ok(B::source_of(File::open(path).map_err(at_path)?))
+        }
         _ => Err(Failure::usage(format!(
             "{} exists, and is not an earlier backup of this kind; choose another name, or delete \
              it first",

@@ -31,7 +31,7 @@ pub(crate) struct BadRecord {
 }
 
 const VOTE: u8 = 1;
-const ENTRY: u8 = 2;
+pub(crate) const ENTRY: u8 = 2;
 const TRUNCATED_AFTER: u8 = 3;
 const PURGED: u8 = 4;
 const COMMITTED: u8 = 5;

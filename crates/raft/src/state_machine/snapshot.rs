@@ -28,7 +28,7 @@ use crate::identity::OtherCluster;
 use crate::library::types::{SnapshotMeta, StoredMembership};
 use crate::library::wire::{self, MAY_BE_NEWER};
 
-const FILE: &str = "snapshot";
+pub(crate) const FILE: &str = "snapshot";
 
 const FORMAT: u8 = 1;
 
@@ -52,18 +52,15 @@ impl BadSnapshot {
     }
 }
 
-/// A decoded snapshot.
-#[derive(Clone, Debug)]
-pub(crate) struct Document {
-    /// The last log entry that the snapshot covers, and the members at that point.
-    pub(crate) meta: SnapshotMeta,
-    /// The encoded state; `None` before the cluster is initialised.
+/// The encoded head and state of a snapshot.
+pub(crate) struct Sections {
+    pub(crate) head: Bytes,
     state: Option<Bytes>,
 }
 
-impl Document {
-    /// Verifies the checksum and decodes the header.
-    pub(crate) fn open(mut bytes: Bytes) -> Result<Self, BadSnapshot> {
+impl Sections {
+    /// Verifies the checksum and the format.
+    pub(crate) fn split(mut bytes: Bytes) -> Result<Self, BadSnapshot> {
         let found = bytes.try_get_u32_le().map_err(|_| BadSnapshot::Head)?;
         let computed = crc32c::crc32c(&bytes);
         if found != computed {
@@ -79,8 +76,24 @@ impl Document {
             return Err(BadSnapshot::Head);
         }
         let head = bytes.split_to(head_len);
-        let meta = read_head(head).ok_or(BadSnapshot::Head)?;
-        Ok(Self { meta, state: initialised.then_some(bytes) })
+        Ok(Self { head, state: initialised.then_some(bytes) })
+    }
+}
+
+/// A decoded snapshot.
+#[derive(Clone, Debug)]
+pub(crate) struct Document {
+    /// The last log entry that the snapshot covers, and the members at that point.
+    pub(crate) meta: SnapshotMeta,
+    /// The encoded state; `None` before the cluster is initialised.
+    state: Option<Bytes>,
+}
+
+impl Document {
+    /// Verifies the checksum and decodes the header.
+    pub(crate) fn open(bytes: Bytes) -> Result<Self, BadSnapshot> {
+        let Sections { head, state } = Sections::split(bytes)?;
+        Ok(Self { meta: read_head(head).ok_or(BadSnapshot::Head)?, state })
     }
 
     /// Decodes the state and checks its invariants.

@@ -10,9 +10,7 @@ use leasehold_client::internal::{address_of_store, check_one_database};
 use tokio::sync::mpsc;
 
 use super::BindingArgs;
-use crate::backup::{
-    Backup, Input, Output, StoreBackup, StoreBackupReader, StoreBackupWriter, TargetArgs,
-};
+use crate::backup::{Input, Output, StoreBackupReader, StoreBackupWriter, TargetArgs};
 use crate::common::Common;
 use crate::exit::{Exit, Failure, UNAVAILABLE};
 use crate::outage::{diagnose_cluster, diagnose_store};
@@ -45,12 +43,11 @@ pub(super) async fn restore(
         Failure::other(format!("cannot restore from {}: {why}", path.display()))
     };
     let input = Input::open(path, common.timeout)?;
-    // A damaged file must not leave an unfinished restore behind. A pipe cannot be read twice.
-    if !matches!(path.to_str(), Some("-" | "/dev/stdin")) && path.is_file() {
-        StoreBackup::verify(File::open(path).map_err(|why| bad(&why))?).map_err(|why| bad(&why))?;
-    }
-    let mut reader = StoreBackupReader::new(input).map_err(|why| bad(&why))?;
-    let backup = reader.status.clone().into();
+    let is_file = !matches!(path.to_str(), Some("-" | "/dev/stdin")) && path.is_file();
+    let file = is_file.then(|| File::open(path)).transpose().map_err(|why| bad(&why))?;
+    let (mut reader, backup) =
+        StoreBackupReader::for_restore(input, file).map_err(|why| bad(&why))?;
+    let backup = backup.into();
     diagnose_store(common, async { Ok(store.status().await.map(|_| Exit::Done)?) }).await?;
     diagnose_cluster(common, async { Ok(admin.backup().await.map(|_| Exit::Done)?) }).await?;
     let (sender, mut parts) = mpsc::channel(1);
