@@ -28,7 +28,7 @@ const (
 )
 
 // errRevoked says that a grant was revoked before the application received it. No public function returns it.
-var errRevoked = &Error{Message: "an operator has revoked the grant"}
+var errRevoked = &Error{Message: "the grant was revoked"}
 
 // Options configure a lease. The zero value asks for an exclusive lease of 30 s, and does not wait.
 type Options struct {
@@ -193,7 +193,7 @@ func (l *Lease) noticeAsLoss(loss error) error {
 // Leases are not reentrant: a second Acquire waits for the first lease, even in the same process.
 //
 // The context limits only this call, and never ends the lease. After an error, the client withdraws its claim in the
-// background. If an operator revokes the lease before this call returns, the client cancels it and acquires again.
+// background. If the lease is revoked before this call returns, the client cancels it and acquires again.
 //
 // The error matches [ErrHeld] if the resource was not free within [Options.Wait]. It then names the holder, if the
 // client has the "inspect" permission. It matches [ErrUnavailable] if the cluster gave no definite response within the

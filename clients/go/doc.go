@@ -17,7 +17,7 @@
 // A lease is a lock with a time to live (ttl). The client renews it in the background, so the ttl limits only how long
 // others wait for a dead holder. If renewals fail, the holder first gets a stop notice: the lease's context ends, and
 // the work has [Options.Notice] to stop. Then the lease is permanently lost. [Lease.Check] and [Lease.Lost] report the
-// loss before the cluster can grant the resource to another client. If an operator revokes the lease, the holder gets
+// loss before the cluster can grant the resource to another client. If the lease is revoked, the holder gets
 // a stop notice, and keeps the lease for the rest of its validity. If a [Store] refuses the token, the lease is lost.
 //
 // [Client.Do] runs a function under a lease. [Client.Acquire] is for a lease that outlives a function. For an election,

@@ -89,7 +89,7 @@ func (l *Lease) whyNotRenewed(now clock.Reading) string {
 	const unconfirmed = "no renewal was confirmed in time"
 	switch causes, latest := l.causes(), l.schedule.latest; {
 	case l.isRevoked:
-		return "an operator has revoked it" + causes
+		return "it was revoked" + causes
 	case l.renewUntil.Remaining(now) == 0 && l.stopTimeout > 0:
 		return fmt.Sprintf("its work has not stopped within the stop_timeout of %v (ShardOptions.StopTimeout)%s", l.stopTimeout, causes)
 	case l.renewUntil.Remaining(now) == 0:

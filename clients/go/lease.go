@@ -394,7 +394,7 @@ func (l *Lease) finish(why string, how ending) *cancellation {
 func (l *Lease) extend(sent clock.Reading, answer wireLease, now clock.Reading) bool {
 	if answer.IsRevoked {
 		l.isRevoked, l.renewUntil = true, clock.Moment{}
-		l.giveNotice("an operator has revoked it", slog.LevelWarn)
+		l.giveNotice("it was revoked", slog.LevelWarn)
 	}
 	validFor := time.Duration(answer.ValidFor)/1001*999 - 2*time.Millisecond
 	if sent.Add(validFor).Remaining(now) <= l.validUntil.Remaining(now) {

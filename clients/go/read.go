@@ -11,7 +11,7 @@ type Holder struct {
 	Token uint64 // the fencing token
 	Note  string // from [Options.Note] or [Lease.SetNote]
 	Slot  int    // the number of the slot; 0 if the resource has no slots
-	// Revoked says that an operator has revoked the lease, which is still held. [Client.Observe] never sets it.
+	// Revoked says that the lease is revoked, but still held. [Client.Observe] never sets it.
 	Revoked bool
 }
 

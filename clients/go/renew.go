@@ -219,7 +219,7 @@ func (c *Client) renew(r *renewal) {
 			l.finish("another claim has replaced it", byLoss)
 		case result.Claim.Lease.IsRevoked && !l.isInUse:
 			// AcquireAll still waits for another resource. It starts over when it finds this lease lost.
-			l.finish("an operator has revoked it", byLoss)
+			l.finish("it was revoked", byLoss)
 		case l.extend(sent, result.Claim.Lease, now):
 			next, isConfirmed = min(next, l.schedule.sendAt.Remaining(now)), true
 		}

@@ -95,7 +95,7 @@ export class Claim {
     const isExtended = this.extend(sent, lease);
     if (isExtended) this.startCauses(pausedBeforeSending);
     // The acquire still waits for another resource. It starts over when it finds this loss.
-    if (this.isRevoked && !this.isInUse) this.#finish("an operator has revoked it", "loss");
+    if (this.isRevoked && !this.isInUse) this.#finish("it was revoked", "loss");
     this.update(time);
     return isExtended;
   }
@@ -222,7 +222,7 @@ export class Claim {
   }
 
   #whyNotRenewed(time: number): string {
-    if (this.isRevoked) return `an operator has revoked it${this.#causes()}`;
+    if (this.isRevoked) return `it was revoked${this.#causes()}`;
     if (time >= this.renewUntil)
       return `its maxHold of ${format(this.options.maxHold ?? 0)} has passed${this.#causes()}`;
     return `no renewal was confirmed in time${this.#causes()}`;

@@ -19,7 +19,7 @@ export interface Holder {
   readonly note: string;
   /** The number of the slot, if the resource has slots. */
   readonly slot?: number;
-  /** Whether an operator has revoked the lease, which is still held. `observe` never sets it. */
+  /** Whether the lease is revoked, but still held. `observe` never sets it. */
   readonly revoked: boolean;
 }
 

@@ -123,7 +123,7 @@ final class Claim {
     }
     if (isRevoked && !isInUse) {
       // The acquire still waits for another resource. It starts over when it finds this loss.
-      finish("an operator has revoked it", Ending.LOSS);
+      finish("it was revoked", Ending.LOSS);
     }
     remaining(now);
     return isExtended;
@@ -314,7 +314,7 @@ final class Claim {
 
   private String whyNotRenewed(long now) {
     if (isRevoked) {
-      return "an operator has revoked it" + causes();
+      return "it was revoked" + causes();
     } else if (now >= renewUntil) {
       return "its maxHold of " + Clock.format(options.maxHold()) + " has passed" + causes();
     }

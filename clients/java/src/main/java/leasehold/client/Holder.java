@@ -14,6 +14,6 @@ public interface Holder {
   /** Returns the number of the slot, or 0 if the resource has no slots. */
   int slot();
 
-  /** Returns whether an operator has revoked the lease. For an {@link Observer}, it is false. */
+  /** Returns whether the lease is revoked. For an {@link Observer}, it is false. */
   boolean isRevoked();
 }
