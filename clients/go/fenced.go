@@ -60,8 +60,8 @@ type FencedStore struct {
 	store *Store
 	lease *Lease       // nil for a grant from another process
 	grant func() Grant // a function, because a renewal can return a new proof
-	// unnumbered orders the writes under a grant from another process, and the records of Once.
-	unnumbered *unnumberedWrites
+	// unnumbered sends the writes under a grant from another process, and the records of Once.
+	unnumbered unnumberedWrites
 }
 
 // Fenced returns the handle for the keys of a lease. It works after a stop notice, and fails with [ErrLost] once the
@@ -70,16 +70,16 @@ type FencedStore struct {
 // If the store refuses the token, the lease is lost, and the client stops renewing it. The resource stays reserved until
 // the application ends the lease or its validity runs out, because other goroutines may still work.
 func (s *Store) Fenced(lease *Lease) *FencedStore {
-	return &FencedStore{s, lease, lease.Grant, newUnnumberedWrites()}
+	return &FencedStore{store: s, lease: lease, grant: lease.Grant}
 }
 
 // FencedBy returns the handle for a token from another process. Its writes have no sequence numbers, because other
-// processes may use the same token. So the client retries a write only if it was definitely not applied. The handle
-// sends one write at a time. Keep it, because its first write can take a second round trip to learn the resource's
-// revision.
+// processes may use the same token. So the client retries a write only if it was definitely not applied. It sends
+// one write of a grant at a time. Keep the handle, because its first write can take a second round trip to learn the
+// resource's revision.
 //
-// A write is sent again if another writer has changed its keys meanwhile. If that goes on for [Config.Timeout], the write
-// fails with the reason CONCURRENT_WRITE.
+// A write is sent again if another writer has changed its keys meanwhile. If that goes on for [Config.Timeout], the
+// write fails with the reason CONCURRENT_WRITE.
 //
 // An error has the reason BAD_FIELD.
 func (s *Store) FencedBy(grant Grant) (*FencedStore, error) {
@@ -91,7 +91,7 @@ func (s *Store) FencedBy(grant Grant) (*FencedStore, error) {
 	case err != nil:
 		return nil, badField("Grant.Proof", "not hex", "nothing, or hex digits, as Lease.Grant sets them")
 	}
-	return &FencedStore{store: s, grant: func() Grant { return grant }, unnumbered: newUnnumberedWrites()}, nil
+	return &FencedStore{store: s, grant: func() Grant { return grant }}, nil
 }
 
 // Get is like [Store.Get], but the store refuses smaller tokens from now on. So no earlier holder can change the value

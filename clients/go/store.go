@@ -12,6 +12,7 @@ import (
 type Store struct {
 	config Config
 	stores *cluster
+	queues *writeQueues // for the writes without a sequence number
 }
 
 // An Entry is a key with its value. The zero Entry stands for a key that does not exist.
@@ -32,7 +33,7 @@ func NewStore(config Config) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Store{config, stores}, nil
+	return &Store{config, stores, &writeQueues{byName: map[queueName]*writeQueue{}}}, nil
 }
 
 // Close ends the connections, and makes all calls fail with [ErrClosed]. It always returns nil.

@@ -3,6 +3,7 @@ package leasehold
 import (
 	"context"
 	"strconv"
+	"sync"
 	"sync/atomic"
 	"time"
 )
@@ -14,13 +15,43 @@ import (
 // the refusal's revision. So a write that was given up never undoes a later one.
 type unnumberedWrites struct {
 	revision atomic.Uint64
-	// turn is a lock that admits one write at a time, because concurrent ones would refuse each other.
-	turn chan struct{}
-	// failedAt is when the last fault has ended a write. It is protected by turn.
-	failedAt time.Time
 }
 
-func newUnnumberedWrites() *unnumberedWrites { return &unnumberedWrites{turn: make(chan struct{}, 1)} }
+// A writeQueue admits one write of a token at a time, because concurrent ones would refuse each other.
+type writeQueue struct {
+	writes   int           // protected by writeQueues.mu
+	turn     chan struct{} // a lock, which protects the fields below
+	revision uint64
+	failedAt time.Time // when the last fault has ended a write
+}
+
+type queueName struct {
+	resource string
+	token    uint64
+}
+
+// writeQueues has the queues of a Store. A queue exists only while it has writes.
+type writeQueues struct {
+	mu     sync.Mutex
+	byName map[queueName]*writeQueue
+}
+
+func (q *writeQueues) join(name queueName) (queue *writeQueue, leave func()) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if queue = q.byName[name]; queue == nil {
+		queue = &writeQueue{turn: make(chan struct{}, 1)}
+		q.byName[name] = queue
+	}
+	queue.writes++
+	return queue, func() {
+		q.mu.Lock()
+		defer q.mu.Unlock()
+		if queue.writes--; queue.writes == 0 {
+			delete(q.byName, name)
+		}
+	}
+}
 
 // observe records a revision of the handle's resource, or the version of one of its keys.
 func (u *unnumberedWrites) observe(revision uint64) {
@@ -32,14 +63,20 @@ func (u *unnumberedWrites) observe(revision uint64) {
 // send waits for its turn, and then runs the call again after each CONCURRENT_WRITE, until the timeout has passed.
 func (u *unnumberedWrites) send(ctx context.Context, s *Store, write *call, request storeRequest) (storeResponse, error) {
 	began := time.Now()
+	queue, leave := s.queues.join(queueName{request.Resource, request.Token})
+	defer leave()
 	select {
-	case u.turn <- struct{}{}:
-		defer func() { <-u.turn }()
+	case queue.turn <- struct{}{}:
+		u.observe(queue.revision)
+		defer func() {
+			queue.revision = u.revision.Load()
+			<-queue.turn
+		}()
 	case <-ctx.Done():
 		return storeResponse{}, interrupted(ctx, nil)
 	}
 	// The wait for the turn counts only in an outage, so that a long queue is no error.
-	if !u.failedAt.After(began) {
+	if !queue.failedAt.After(began) {
 		began = time.Now()
 	}
 	write.deadline = began.Add(s.config.Timeout)
@@ -55,7 +92,7 @@ func (u *unnumberedWrites) send(ctx context.Context, s *Store, write *call, requ
 		// The error of an interrupted call is not an *Error.
 		failure, isOwn := err.(*Error)
 		if isOwn && failure.isFault() {
-			u.failedAt = time.Now()
+			queue.failedAt = time.Now()
 		}
 		if !isOwn || failure.Reason != "CONCURRENT_WRITE" {
 			return response, err

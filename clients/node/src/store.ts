@@ -9,7 +9,7 @@ import { LeaseholdError, LeaseLostError, outcomeUnknown } from "./errors.js";
 import { checkGrant, type Grant } from "./grant.js";
 import { Lease } from "./lease.js";
 import type { Endpoint } from "./transport.js";
-import { UnnumberedWriter } from "./unnumbered.js";
+import { UnnumberedWriter, type WriteQueue } from "./unnumbered.js";
 import { CLOSED, decodeInteger, isFault, toError } from "./wire.js";
 
 const SERVICE = "/leasehold.store.v1.StoreService/";
@@ -71,6 +71,8 @@ function encodeMutation(mutation: Mutation): object {
 export class StoreCalls {
   /** All stores must share this database, because each database has its own high-water marks. */
   #databaseId?: string;
+  /** The queues for writes without a sequence number. A queue exists only while it has writes. */
+  readonly queues = new Map<string, WriteQueue>();
 
   constructor(readonly stores: Cluster) {}
 
@@ -193,7 +195,8 @@ export class FencedStore {
 
   /**
    * Applies up to 1,000 mutations atomically, and returns the new version of the changed keys. Without mutations, it
-   * only makes the store refuse smaller tokens. The writes of a handle are applied in the order of their calls.
+   * only makes the store refuse smaller tokens. The writes of a lease or a grant are applied in the order of
+   * their calls.
    *
    * After `UnavailableError` or the reason `CLOSED`, the write may have been applied, or may still be. But it never
    * undoes a later write. After every other error, the data is unchanged.
@@ -249,7 +252,7 @@ export class FencedStore {
   async #send(mutations: object[], sequence: number, mayRetry?: (unsettled: number) => boolean): Promise<number> {
     const message = () => ({ ...this.#scope(), sequence, mutations });
     const { outcome, unsettled } = await (sequence === 0
-      ? this.#unnumbered.send(message, mayRetry)
+      ? this.#unnumbered.send(this.#grant(), message, mayRetry)
       : this.#calls.send<{ revision?: string }>("Write", message, mayRetry));
     if (!outcome.failure) {
       const revision = decodeInteger("the version", outcome.response.revision);
@@ -309,7 +312,7 @@ export class Store implements Disposable {
    * you end the lease or its validity runs out, because other tasks may still work.
    *
    * The writes under a grant from another process have no numbers, so they are retried only if they were not applied.
-   * The handle sends one at a time. Keep it, because its first write can take a second round trip to learn the
+   * The client sends one at a time. Keep the handle, because its first write can take a second round trip to learn the
    * resource's revision. A write is sent again if another writer has changed its keys meanwhile. If that goes on for
    * the client's timeout, the write fails with the reason `CONCURRENT_WRITE`.
    */

@@ -1,9 +1,23 @@
 import { monotonic, sleep } from "./clock.js";
 import { UnavailableError } from "./errors.js";
+import type { Grant } from "./grant.js";
 import type { StoreCalls } from "./store.js";
 import { decodeInteger, isFault } from "./wire.js";
 
 type MayRetry = (unsettled: number) => boolean;
+
+/**
+ * Admits one write of a token at a time, because concurrent ones would refuse each other.
+ *
+ * @internal
+ */
+export interface WriteQueue {
+  /** The end of the last write. It never rejects. */
+  ended?: Promise<void>;
+  revision: number;
+  /** When the last fault has ended a write. */
+  failedAt: number;
+}
 
 /**
  * Sends the writes of one handle that have no sequence number.
@@ -17,10 +31,6 @@ type MayRetry = (unsettled: number) => boolean;
 export class UnnumberedWriter {
   readonly #calls: StoreCalls;
   #revision = 0;
-  /** The end of the last write. Each write waits for it, because concurrent ones would refuse each other. */
-  #ended?: Promise<unknown>;
-  /** When the last fault has ended a write. */
-  #failedAt = Number.NEGATIVE_INFINITY;
 
   constructor(calls: StoreCalls) {
     this.#calls = calls;
@@ -32,30 +42,41 @@ export class UnnumberedWriter {
   }
 
   /** `mayRetry` gets the number of attempts that may have had an effect. */
-  send(message: () => object, mayRetry?: MayRetry) {
-    const calledAt = monotonic();
-    // The pause lets the client notice a closed connection, because the write may not be retried.
-    const result = Promise.all([this.#ended, sleep(0)]).then(async () => {
+  async send(grant: Grant, message: () => object, mayRetry?: MayRetry) {
+    const [calledAt, name, { queues }] = [monotonic(), `${grant.token} ${grant.fenced_as}`, this.#calls];
+    const queue = queues.get(name) ?? { revision: 0, failedAt: Number.NEGATIVE_INFINITY };
+    queues.set(name, queue);
+    let endTurn = () => {};
+    const [earlier, ended] = [
+      queue.ended,
+      new Promise<void>((resolve) => {
+        endTurn = resolve;
+      }),
+    ];
+    queue.ended = ended;
+    try {
+      // The pause lets the client notice a closed connection, because the write may not be retried.
+      await Promise.all([earlier, sleep(0)]);
+      this.observe(queue.revision);
       // The wait for the turn counts only in an outage, so that a long queue is no error.
-      const timeout = this.#calls.stores.settings.timeout - (this.#failedAt > calledAt ? monotonic() - calledAt : 0);
+      const timeout = this.#calls.stores.settings.timeout - (queue.failedAt > calledAt ? monotonic() - calledAt : 0);
       if (!this.#isEnough(timeout)) {
         throw new UnavailableError(
           "UNREACHABLE",
           "the write was not sent, because an earlier one got no definite answer",
         );
       }
-      try {
-        return await this.#sendWithin(timeout, message, mayRetry);
-      } catch (error) {
-        if (error instanceof UnavailableError) this.#failedAt = monotonic();
-        throw error;
-      }
-    });
-    this.#ended = result.then(
-      () => {},
-      () => {}, // The caller gets the error from `result`.
-    );
-    return result;
+      const result = await this.#sendWithin(timeout, message, mayRetry);
+      if (result.outcome.failure && isFault(result.outcome.failure)) queue.failedAt = monotonic();
+      return result;
+    } catch (error) {
+      if (error instanceof UnavailableError) queue.failedAt = monotonic();
+      throw error;
+    } finally {
+      queue.revision = this.#revision;
+      if (queue.ended === ended) queues.delete(name);
+      endTurn();
+    }
   }
 
   /** Sends the write again after each CONCURRENT_WRITE, until the timeout has passed. */
@@ -67,8 +88,6 @@ export class UnnumberedWriter {
       [timeLeft, unsettled] = [call.timeLeft, unsettled + call.unsettled];
       if (!outcome.failure) {
         this.observe(decodeInteger("the version", outcome.response.revision));
-      } else if (isFault(outcome.failure)) {
-        this.#failedAt = monotonic();
       } else if (
         outcome.failure.reason === "CONCURRENT_WRITE" &&
         this.#isEnough(timeLeft) &&

@@ -152,7 +152,7 @@ class BaseLease(LeaseHandle):
 
     @property
     def proof(self) -> bytes | None:
-        """The proof of the grant, with which the store accepts the token without asking the cluster. None in a forked child.
+        """The proof of the grant, which spares the store a question to the cluster. None in a forked child.
 
         `Store` sends it for you. HTTP/JSON needs `base64.b64encode(proof)`, and LEASEHOLD_PROOF needs `proof.hex()`.
         """
@@ -267,7 +267,7 @@ class BaseFencedStore:
             raise wrong_type("lease", lease, expected)
         self._store = store
         self._lease = lease if isinstance(lease, BaseLease) else checked_grant(lease)
-        # The handle of a grant has its queue of writes and the newest revision. A fork replaces the native store.
+        # The handle of a grant remembers the newest revision. A fork replaces the native store.
         self._grant_handle: tuple[_native.Store, _native.FencedStore] | None = None
 
     @property

@@ -92,7 +92,7 @@ impl Store {
 }
 
 /// All handles of one lease share its queue of writes, so each call can have its own handle. The
-/// handle of a grant has its own queue, so Python keeps it.
+/// handle of a grant remembers the newest revision, so Python keeps it.
 #[pyclass(frozen)]
 pub(crate) struct FencedStore(Local<(library::FencedStore, Arc<Servers>)>);
 

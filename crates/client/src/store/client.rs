@@ -22,7 +22,7 @@ use crate::config::{CheckedConfig, ClientConfig};
 use crate::error::Error;
 use crate::store::batch::write_batch;
 use crate::store::types::{Entry, Mutation, ReadResult, StoreStatus, WriteResult};
-use crate::store::unnumbered::{Idempotent, UnnumberedWriter};
+use crate::store::unnumbered::{Idempotent, Queues, UnnumberedWriter};
 use crate::transport::channels::Link;
 use crate::transport::pages::{PAGE_SIZE, next_page};
 use crate::transport::retry::Retrier;
@@ -47,6 +47,8 @@ struct Inner {
     retrier: Retrier,
     /// The id of the database that all stores must share. Fetched on first use.
     database_id: OnceLock<u64>,
+    /// For the writes without a sequence number.
+    queues: Queues,
 }
 
 impl StoreClient {
@@ -89,7 +91,11 @@ impl StoreClient {
             config.endpoints.rotate_left(at);
         }
         let cluster_id = config.cluster_id.clone();
-        let inner = Inner { retrier: Retrier::new(config), database_id: OnceLock::new() };
+        let inner = Inner {
+            retrier: Retrier::new(config),
+            database_id: OnceLock::new(),
+            queues: Queues::default(),
+        };
         Ok(Self { inner: Arc::new(inner), cluster_id, proof: None })
     }
 
@@ -109,11 +115,15 @@ impl StoreClient {
         &self.inner.retrier
     }
 
+    pub(super) fn queues(&self) -> &Queues {
+        &self.inner.queues
+    }
+
     /// The database id to send with each request, or 0 if there is only one store. Two databases
     /// would have two high-water marks, so one of them could accept a stale token. The first
     /// request therefore checks that all reachable stores have the same database.
     pub(crate) async fn database_id(&self) -> Result<u64, Error> {
-        let Inner { retrier, database_id } = &*self.inner;
+        let Inner { retrier, database_id, .. } = &*self.inner;
         match database_id.get() {
             Some(id) => return Ok(*id),
             None if !retrier.has_several_addresses().await? => return Ok(0),

@@ -81,8 +81,8 @@ impl StoreClient {
     ///
     /// The writes have no sequence number, because several processes can have the token. So an
     /// unanswered write is not retried. It can still be applied, but never after a later write to
-    /// one of its keys. The handle sends one write at a time. Keep it, because its first write can
-    /// take a second round trip to learn the resource's revision.
+    /// one of its keys. The client sends one write of a grant at a time. Keep the handle, because
+    /// its first write can take a second round trip to learn the resource's revision.
     ///
     /// A write is sent again if another writer has changed its keys meanwhile. If that goes on for
     /// the request timeout, the write fails with `CONCURRENT_WRITE`, and was not applied.

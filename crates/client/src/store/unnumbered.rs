@@ -5,12 +5,14 @@
 //! current revision, and the sender at once sends the write again with it. Only a call that is
 //! still running does that. So a write that was given up never undoes a later one.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use leasehold_api::pb::store::v1 as pb;
 use leasehold_types::{Fault, StoreRefusal};
-use tokio::sync::Mutex;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::error::Error;
@@ -25,13 +27,54 @@ pub(super) enum Idempotent {
     No,
 }
 
-/// Sends writes to one resource, one at a time, because concurrent ones would refuse each other.
+/// The queues of a client, by resource and token. A queue sends one write at a time, because
+/// concurrent ones would refuse each other. It exists only while it has writes, and counts them.
+#[derive(Debug, Default)]
+pub(super) struct Queues(Mutex<BTreeMap<(String, u64), (Queue, usize)>>);
+
+/// A FIFO lock.
+type Queue = Arc<tokio::sync::Mutex<History>>;
+
+/// What a write learns from the earlier writes of its queue.
+#[derive(Debug, Default)]
+struct History {
+    revision: u64,
+    /// When the last fault has ended a write.
+    failed_at: Option<Instant>,
+}
+
+/// A write's membership in a queue.
+struct Place<'a> {
+    queues: &'a Queues,
+    name: (String, u64),
+    queue: Queue,
+}
+
+impl Queues {
+    fn join(&self, request: &pb::WriteRequest) -> Place<'_> {
+        let (name, mut all) = ((request.resource.clone(), request.token), self.0.lock());
+        let (queue, writes) = all.entry(name.clone()).or_default();
+        *writes += 1;
+        Place { queues: self, name, queue: Arc::clone(queue) }
+    }
+}
+
+impl Drop for Place<'_> {
+    fn drop(&mut self) {
+        let mut all = self.queues.0.lock();
+        let (_, writes) = all.get_mut(&self.name).expect("a queue exists while it has writes");
+        *writes -= 1;
+        if *writes == 0 {
+            all.remove(&self.name);
+        }
+    }
+}
+
+/// Sends the writes of one handle, and remembers the revision of its resource.
 #[derive(Debug, Default)]
 pub(super) struct UnnumberedWriter {
     /// The newest revision seen. An older value is also safe, so relaxed ordering is enough.
     revision: AtomicU64,
-    /// A FIFO lock. It protects the time at which the last fault has ended a write.
-    turn: Mutex<Option<Instant>>,
 }
 
 impl UnnumberedWriter {
@@ -40,7 +83,7 @@ impl UnnumberedWriter {
         self.revision.fetch_max(revision, Ordering::Relaxed);
     }
 
-    /// Sends a validated write, after the earlier writes of this writer. `on_error` sees the error
+    /// Sends a validated write, after the earlier writes of its queue. `on_error` sees the error
     /// of each attempt.
     pub(super) async fn write(
         &self,
@@ -51,9 +94,11 @@ impl UnnumberedWriter {
     ) -> WriteOutcome {
         let config = &store.retrier().config;
         let called_at = config.runtime.now();
-        let mut failed_at = self.turn.lock().await;
+        let place = store.queues().join(&request);
+        let mut history = place.queue.lock().await;
+        self.observe(history.revision);
         // The wait for the turn counts only in an outage, so that a long queue is no error.
-        let waited = match failed_at.is_some_and(|at| at > called_at) {
+        let waited = match history.failed_at.is_some_and(|at| at > called_at) {
             true => config.runtime.now() - called_at,
             false => Duration::ZERO,
         };
@@ -63,8 +108,9 @@ impl UnnumberedWriter {
             return Err(Fault::Unreachable { why: why.into() }.into());
         }
         let outcome = self.send(store, request, idempotent, timeout, on_error).await;
+        history.revision = self.revision.load(Ordering::Relaxed);
         if let Err(Error::Fault(_)) = outcome {
-            *failed_at = Some(config.runtime.now());
+            history.failed_at = Some(config.runtime.now());
         }
         outcome
     }

@@ -32,10 +32,12 @@ async fn a_handle_learns_the_revision_from_refusals_writes_and_reads() {
 }
 
 #[tokio::test]
-async fn concurrent_writes_of_a_handle_keep_their_order_and_are_sent_once() {
+async fn concurrent_writes_under_a_grant_keep_their_order_and_are_sent_once() {
     let (store, address) = FakeStore::start().await;
-    let data = handle(&address, LONG);
-    let outcomes = within(join_all(["a", "b", "c", "d"].map(|it| data.append("k", it)))).await;
+    let client = &StoreClient::new(&address).unwrap();
+    let grant = &Grant::new("r", FencingToken::new(5).unwrap());
+    let append = |it| async move { client.fenced_by(grant).unwrap().append("k", it).await };
+    let outcomes = within(join_all(["a", "b", "c", "d"].map(append))).await;
     assert!(outcomes.iter().all(Result::is_ok), "{outcomes:?}");
     assert_eq!((store.log().len(), store.value()), (4, "abcd".into()));
 }

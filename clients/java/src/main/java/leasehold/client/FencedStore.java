@@ -133,7 +133,7 @@ public final class FencedStore {
     Supplier<Json> request = () -> scope().set("sequence", sequence).set("mutations", changes);
     StoreCalls.Result result =
         sequence == 0
-            ? unnumbered.send(request, mayRetry)
+            ? unnumbered.send(grant.get(), request, mayRetry)
             : calls.send("Write", request, calls.stores.timeout, mayRetry);
     Failure failure = result.outcome().failure();
     if (failure == null) {

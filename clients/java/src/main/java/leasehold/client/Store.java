@@ -47,9 +47,9 @@ public final class Store implements AutoCloseable {
 
   /**
    * Returns the handle for a token from another process. Its writes have no sequence numbers, so
-   * the client retries a write only if it was definitely not applied. The handle sends one write at
-   * a time. Keep it, because its first write can take a second round trip to learn the resource's
-   * revision.
+   * the client retries a write only if it was definitely not applied. It sends one write of a grant
+   * at a time. Keep the handle, because its first write can take a second round trip to learn the
+   * resource's revision.
    *
    * <p>A write is sent again if another writer has changed its keys meanwhile. If that goes on for
    * the client's timeout, the write fails with the reason {@code CONCURRENT_WRITE}.

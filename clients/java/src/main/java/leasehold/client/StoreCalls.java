@@ -4,6 +4,7 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.IntPredicate;
 import java.util.function.Supplier;
@@ -24,6 +25,9 @@ final class StoreCalls {
   record Result(Outcome outcome, int unsettled, long timeLeft) {}
 
   final Cluster stores;
+
+  /** The queues for writes without a sequence number. A queue exists only while it has writes. */
+  final Map<String, UnnumberedWriter.Queue> queues = new ConcurrentHashMap<>();
 
   /** All stores must share this database, because each database has its own high-water marks. */
   private final AtomicReference<String> databaseId = new AtomicReference<>();

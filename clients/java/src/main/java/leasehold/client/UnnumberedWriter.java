@@ -19,11 +19,19 @@ final class UnnumberedWriter {
   private final StoreCalls calls;
   private final AtomicLong revision = new AtomicLong();
 
-  /** Admits one write at a time, because concurrent ones would refuse each other. */
-  private final ReentrantLock turn = new ReentrantLock(true);
+  /** Admits one write of a token at a time, because concurrent ones would refuse each other. */
+  static final class Queue {
+    /** It changes only in an atomic update of {@link StoreCalls#queues}. */
+    private int writes;
 
-  /** When the last fault has ended a write. It is protected by {@link #turn}. */
-  private long failedAt = System.nanoTime();
+    /** It protects the fields below. */
+    private final ReentrantLock turn = new ReentrantLock(true);
+
+    private long revision;
+
+    /** When the last fault has ended a write. */
+    private long failedAt = System.nanoTime();
+  }
 
   UnnumberedWriter(StoreCalls calls) {
     this.calls = calls;
@@ -35,25 +43,38 @@ final class UnnumberedWriter {
   }
 
   /** {@code mayRetry} gets the number of attempts that may have had an effect. */
-  Result send(Supplier<Json> request, IntPredicate mayRetry) {
+  Result send(Grant grant, Supplier<Json> request, IntPredicate mayRetry) {
+    String name = grant.token() + " " + grant.fencedAs();
+    Queue queue =
+        calls.queues.compute(
+            name,
+            (same, known) -> {
+              Queue joined = known == null ? new Queue() : known;
+              joined.writes++;
+              return joined;
+            });
     long calledAt = System.nanoTime();
-    turn.lock();
+    queue.turn.lock();
     try {
+      observe(queue.revision);
       // The wait for the turn counts only in an outage, so that a long queue is no error.
-      long waited = failedAt - calledAt > 0 ? System.nanoTime() - calledAt : 0;
+      long waited = queue.failedAt - calledAt > 0 ? System.nanoTime() - calledAt : 0;
       long timeout = calls.stores.timeout - waited;
       if (!isEnough(timeout)) {
         String message = "the write was not sent, because an earlier one got no definite answer";
         throw Failure.notApplied(Kind.FAULT, "UNREACHABLE", message).toException();
       }
-      return sendWithin(timeout, request, mayRetry);
+      return sendWithin(queue, timeout, request, mayRetry);
     } finally {
-      turn.unlock();
+      queue.revision = revision.get();
+      queue.turn.unlock();
+      calls.queues.compute(name, (same, known) -> --known.writes == 0 ? null : known);
     }
   }
 
   /** Sends the write again after each CONCURRENT_WRITE, until the timeout has passed. */
-  private Result sendWithin(long timeout, Supplier<Json> request, IntPredicate mayRetry) {
+  private Result sendWithin(
+      Queue queue, long timeout, Supplier<Json> request, IntPredicate mayRetry) {
     for (int unsettled = 0; ; ) {
       long since = revision.get();
       Result result;
@@ -62,7 +83,7 @@ final class UnnumberedWriter {
             calls.send(
                 "Write", () -> request.get().set("unchangedSince", since), timeout, mayRetry);
       } catch (UnavailableException e) {
-        failedAt = System.nanoTime();
+        queue.failedAt = System.nanoTime();
         throw e;
       }
       unsettled += result.unsettled();
@@ -71,7 +92,7 @@ final class UnnumberedWriter {
       if (failure == null) {
         observe(result.outcome().response().number("revision"));
       } else if (failure.isFault()) {
-        failedAt = System.nanoTime();
+        queue.failedAt = System.nanoTime();
       } else if (failure.is("CONCURRENT_WRITE") && isEnough(timeout) && mayRetry.test(unsettled)) {
         observe(Long.parseUnsignedLong(failure.metadata().get("revision")));
         continue;
