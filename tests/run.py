@@ -186,7 +186,7 @@ def timed_suites(seed):
     """The suites that check timeouts. They run one at a time."""
 
     def conformance(name, driver, build, tools="", options=""):
-        minimums = {"scenarios": 51 if "--without-shards" in options else 66, "leases": 11_000, "rival_attempts": 200}
+        minimums = {"scenarios": 55 if "--without-shards" in options else 70, "leases": 11_000, "rival_attempts": 200}
         command = f"tests/conformance/run.py {options} JSON -- {driver}"
         return Suite(f"conformance-{name}", command, None, minimums, gate=True, tools=tools, needs=(build,))
 
@@ -221,7 +221,7 @@ def timed_suites(seed):
             tools="go",
             needs=(RUST_DRIVER, GO_DRIVER, WHEEL),
         ),
-        Suite("conformance-mutations", "tests/conformance/mutations.py", None, {"planted_bugs_noticed": 62}, tools="go", needs=(GO_DRIVER,)),
+        Suite("conformance-mutations", "tests/conformance/mutations.py", None, {"planted_bugs_noticed": 63}, tools="go", needs=(GO_DRIVER,)),
         # As on a Mac, `sh` is bash. `grep` fails if the filters match no tests.
         Suite(
             "portable",

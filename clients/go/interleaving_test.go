@@ -72,10 +72,8 @@ func TestAWorkerSeesADepartureBetweenTwoPagesOfItsListing(t *testing.T) {
 func TestAStaleTokenErrorAfterALostResponseReportsAnUnknownOutcome(t *testing.T) {
 	client, resource := begin(t)
 	ctx, lease := t.Context(), acquire(t, client, resource, leasehold.Options{})
-	grant := lease.Grant()
-	grant.Token++
-	successor, err := openStore(t).FencedBy(grant)
-	must(t, err)
+	forceRelease(t, lease) // The holder does not notice, because its next renewal is far away.
+	successor := openStore(t).Fenced(acquire(t, client, resource, leasehold.Options{}))
 	overtake := sync.OnceValue(func() error { return errorOf(successor.List(ctx, "")) })
 	var attempts atomic.Int64
 	data := openStore(t, intercept(t, os.Getenv("LEASEHOLD_STORE"), "Write", func(*http.Request) {

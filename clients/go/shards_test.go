@@ -3,10 +3,13 @@ package leasehold_test
 // The conformance suite tests how shards move. These tests cover the parts that only Go has.
 
 import (
-	"cmp"
+	"bytes"
 	"context"
 	"fmt"
+	"io"
 	"log/slog"
+	"net/http"
+	"os"
 	"os/exec"
 	"runtime"
 	"strings"
@@ -74,7 +77,13 @@ func TestAWorkerBacksOffIfTheStoreRefusesTheTokensOfAShard(t *testing.T) {
 	t.Parallel()
 	log := &syncBuffer{}
 	client := connect(t, leasehold.Config{Logger: slog.New(slog.NewTextHandler(log, nil))})
-	store, group := openStore(t), newResource(t)
+	group := newResource(t)
+	// The store refuses each token, because it gets it for another resource.
+	store := openStore(t, intercept(t, os.Getenv("LEASEHOLD_STORE"), "Get", func(r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		body = bytes.Replace(body, []byte("#0"), []byte("#1"), 1)
+		r.Body = io.NopCloser(bytes.NewReader(body))
+	}))
 	ctx, leave := context.WithTimeout(t.Context(), testTimeout)
 	defer leave()
 	var starts atomic.Int64
@@ -83,13 +92,7 @@ func TestAWorkerBacksOffIfTheStoreRefusesTheTokensOfAShard(t *testing.T) {
 			if starts.Add(1) == 3 {
 				leave()
 			}
-			forged := shard.Grant()
-			forged.Token++
-			successor, err := store.FencedBy(forged)
-			if err != nil {
-				return err
-			}
-			return cmp.Or(errorOf(successor.Write(ctx)), errorOf(store.Fenced(shard.Lease).Get(ctx, "a")))
+			return errorOf(store.Fenced(shard.Lease).Get(ctx, "a"))
 		}))
 	if !log.contains("refused the token") || !log.contains("backoff=2s") {
 		t.Error("the worker has not doubled its backoff")

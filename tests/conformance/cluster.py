@@ -5,6 +5,7 @@ import hashlib
 import http.client
 import json
 import os
+import signal
 import ssl
 import threading
 from contextlib import closing, suppress
@@ -25,6 +26,10 @@ RULES = """
 principals = ["cn:operator"]
 resources = [""]
 may = ["admin", "force", "inspect", "hold", "read", "write"]
+[[rule]]
+principals = ["cn:store"]
+resources = [""]
+may = ["store"]
 [[rule]]
 principals = ["cn:worker", "bearer:ci"]
 resources = ["allowed/"]
@@ -91,7 +96,7 @@ class Cluster:
     def _secure(self, needs_certificate):
         """Creates certificates. Returns the TLS settings of a server that uses them."""
         certs = self.certs
-        testkit.run(self.binary, "certs", certs, "--client", "operator", "--client", "worker")
+        testkit.run(self.binary, "certs", certs, "--client", "operator", "--client", "worker", "--client", "store")
         self.options = ["--ca", certs / "ca.pem", "--cert", certs / "operator.pem", "--key", certs / "operator.key"]
         self.tls = ssl.create_default_context(cafile=certs / "ca.pem")
         self.tls.load_cert_chain(certs / "operator.pem", certs / "operator.key")
@@ -134,8 +139,19 @@ class Cluster:
         """Returns a new store, which has no relay."""
         with _ports:
             store = testkit.Daemon(directory, "store", "store", settings)
-        stack.callback(store.start(self.binary).process.kill)
+        return self._run_store(stack, store)
+
+    def _run_store(self, stack, store, **variables):
+        files = {"CA": "ca.pem", "CERT": "store.pem", "KEY": "store.key"} if self.tls else {}
+        variables |= {f"LEASEHOLD_{variable}": str(self.certs / name) for variable, name in files.items()}
+        stack.callback(store.start(self.binary, LEASEHOLD_ENDPOINTS=",".join(self.addresses), **variables).process.kill)
         return store
+
+    def restart_store(self, stack, **variables):
+        """Afterwards, the store must ask the cluster which leases are live."""
+        self.store_daemon.stop(signal.SIGKILL)
+        self._run_store(stack, self.store_daemon, **variables)
+        wait_for(lambda: "code" not in self._post(self.store, "store.v1.StoreService/Status", {}), "the store's restart")
 
     def run(self, *arguments):
         """Runs the CLI."""
@@ -175,8 +191,12 @@ class Cluster:
 
     def counter(self, resource):
         """The value of the resource's key `counter` in the store, or 0."""
-        entry = self.call_store("Get", resource=resource, key="counter").get("entry", {})
-        return int(base64.b64decode(entry.get("value", "")) or 0)
+        return int(self.value(resource, "counter") or 0)
+
+    def value(self, resource, key):
+        """The key's text in the store, or None."""
+        entry = self.call_store("Get", resource=resource, key=key).get("entry")
+        return entry and base64.b64decode(entry.get("value", "")).decode()
 
     def _connect(self, address, tls):
         if tls:

@@ -128,6 +128,10 @@ class Lease:
         found = self.send("increment").succeeds()["value"]
         expect(found == value, f"the counter of {self.resource!r} must be {value}, but is {found}")
 
+    def write(self, mutation, key, value="", handle=0):
+        """Starts a write under the lease's grant, which has no sequence number."""
+        return self.send("write", mutation=mutation, key=key, value=value, handle=handle)
+
     def wait_for_notice(self):
         """Waits for the event `notice` without sending a request. Returns the lease's remaining time at that event."""
         wait_for(lambda: self.id in self.driver.notices, f"notice for {self.resource!r}")

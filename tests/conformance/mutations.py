@@ -168,6 +168,7 @@ BUGS = [
         "l.invalidate(refusal, byLoss)",
         'l.invalidate(refusal, byLoss); if !l.isFinished { l.finish("", byLoss) }',
     ),
+    Bug("unconditional-write", 12, 67, "has undone", "unnumbered.go", "request.UnchangedSince = strconv.FormatUint(u.revision.Load(), 10)", ""),
     Bug("first-refused-token-is-final", 13, 52, "the waiter has ended with", "call.go", " && r.cluster.hasOnly(r.unaccepted)", ""),
     Bug("takes-empty-bearer-file", 13, 52, "anonymous has no permission", "credentials.go", 'token == "" || ', ""),
     Bug("unknown-end-is-final", 14, 55, "must succeed, but got {'error': 'ENDED'", "acquire.go", 'why != "cancelled"', 'why == "forced"'),

@@ -34,7 +34,7 @@ GROUP, SHARDS = "service/orders", 12
 COUNTER, ELECTION, JOBS = "service/counter", "service/leader", "service/jobs/"
 TTL = 30_000
 HELD_LEASES, JOBS_PER_SECOND, JOBS_PER_WRITE = 100, 15, 50
-# In seconds. A round outlasts the ttl, so that no holder has a proof of the grant key before the last.
+# In seconds. A round outlasts the ttl, so that each holder gets a proof under each key.
 ROUND, SAMPLE_INTERVAL = 40, 2
 # The default history would still be filling up after half an hour.
 SETTINGS = "[limits]\nhistory_records_max = 20000\n"
@@ -177,11 +177,8 @@ class Soak:
         for host, port in (address.split(":") for address in self.cluster.access):
             self.wait_for(lambda: ssl.PEM_cert_to_DER_cert(ssl.get_server_certificate((host, int(port)))) == expected, "the new certificate")
 
-    def rotate_grant_key(self):
-        """The first line signs. The servers have known the second line since the last round."""
-        file = self.cluster.certs / "grant.keys"
-        signing, *others = re.findall(r"(?m)^\w+$", file.read_text())
-        replace_file(file, "\n".join([(others or [signing])[0], secrets.token_hex(32), *([signing] if others else []), ""]))
+    def rotate_proof_key(self):
+        self.cluster.run("cluster", "rotate-proof-key")
 
     def revoke(self):
         """Revokes the election's leader and one shard."""
@@ -212,7 +209,7 @@ class Soak:
 
     def run_round(self):
         began, before = time.monotonic(), [(it.jobs, len(it.values)) for it in self.applications]
-        rotations = [self.rotate_bearer_token, self.rotate_certificates, self.rotate_grant_key]
+        rotations = [self.rotate_bearer_token, self.rotate_certificates, self.rotate_proof_key]
         for procedure in [self.roll_out_servers, self.roll_out_workers, *rotations, self.revoke, self.back_up, self.prune]:
             procedure()
         self.wait_for(lambda: time.monotonic() > began + ROUND, "the end of the round")
@@ -279,7 +276,7 @@ def main():
     clear_environment()
     # The directory's context exits first, because after a failure it prints the logs of the processes that still run.
     with ExitStack() as stack, testkit.temporary_directory() as directory:
-        os.environ |= HEAP_LIMITS | {"LEASEHOLD__GRANT_KEYS": str(directory / "soak/cluster/certs/grant.keys")}
+        os.environ |= HEAP_LIMITS
         cluster = {"size": 3, "is_secure": True, "has_store": True, "settings": SETTINGS}
         soak = Soak(Testbed(stack, directory / "soak", testkit.LEASEHOLD, None, **cluster), options)
         began, sampler = time.monotonic(), in_background(soak.sample)

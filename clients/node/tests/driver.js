@@ -12,6 +12,7 @@ const logger = { warn: (line) => console.error("WARN", line), error: (line) => c
 const client = new Client({ logger });
 const store = process.env.LEASEHOLD_STORE && new Store({ logger });
 const leases = new Map();
+const handles = new Map();
 const controllers = new Map();
 
 const write = (message) => console.log(JSON.stringify(message));
@@ -79,6 +80,11 @@ const operations = {
     const value = Number((await data.get("counter"))?.value ?? 0) + 1;
     await data.put("counter", `${value}`);
     return { value };
+  },
+  async write({ of, handle, mutation: op, key, value }, lease) {
+    const name = `${of}/${handle}`;
+    if (!handles.has(name)) handles.set(name, store.fenced(lease.grant()));
+    await handles.get(name).write([{ op, key, value }]);
   },
   observe: (request) => void observe(request),
   stats() {

@@ -108,7 +108,7 @@ def test_an_observer_sees_each_leader_and_note(client, resource):
 
 
 def test_the_store_saves_values_and_refuses_a_stale_holder(cluster, client, resource):
-    with pytest.raises(LeaseLost, match="the store refused"), client.acquire(resource) as lease:
+    with pytest.raises(LeaseLost, match="the store refused"), client.acquire(resource, ttl=3600) as lease:
         fenced = Store().fenced(lease)
         fenced.put("text", "größe")
         fenced.put("bytes", b"\xff")
@@ -116,12 +116,13 @@ def test_the_store_saves_values_and_refuses_a_stale_holder(cluster, client, reso
         fenced.delete("bytes")
         assert fenced.get("bytes") is None
         # The store has seen a later holder, and this client does not know it yet.
-        cluster.run("data", "put", resource, "text", "later", "--token", lease.token + 1)
+        cluster.force_release(lease)
+        later = cluster.run("acquire", resource, "--ttl", "1h", "--wait", "60s").strip()
+        cluster.run("data", "put", resource, "text", "later", "--token", later)
         for late in (lambda: fenced.put("text", "late"), lambda: fenced.get("text"), lambda: fenced.delete("text")):
             with pytest.raises(StaleToken, check=lambda refusal: refusal.reason == "STALE_TOKEN"):
                 late()
-        assert client.get(resource), "the resource stays reserved until the block ends"
-    assert not client.get(resource)
+    assert client.get(resource)[0].token == int(later), "the end of the block does not affect the later holder"
     assert cluster.run("data", "get", resource, "text").strip() == "later"
 
 

@@ -1,4 +1,4 @@
-"""Servers with TLS and grant keys, and the errors for wrong addresses and settings."""
+"""Servers with TLS, and the errors for wrong addresses and settings."""
 
 import asyncio
 import base64
@@ -17,15 +17,15 @@ from testkit import LEASEHOLD, Daemon, free_port, run, temporary_directory, wait
 
 @pytest.fixture(scope="module")
 def secured():
-    """The addresses of a node and a store with TLS and grant keys, and the arguments for their clients."""
+    """The addresses of a node and a store with TLS, and the arguments for their clients."""
     with temporary_directory() as directory:
-        certs, keys = directory / "certs", directory / "grant.keys"
-        run(LEASEHOLD, "certs", certs, "--client", "app")
-        keys.touch(0o600)
-        keys.write_text(os.urandom(32).hex())
-        settings = f"""grant_keys = "{keys}"
-            tls = {{ ca = "{certs}/ca.pem", certificate = "{certs}/server.pem", key = "{certs}/server.key" }}"""
-        node, store = new_node(directory, settings), Daemon(directory, "store", "store", settings).start(LEASEHOLD)
+        certs = directory / "certs"
+        run(LEASEHOLD, "certs", certs, "--client", "app", "--client", "store")
+        settings = f'tls = {{ ca = "{certs}/ca.pem", certificate = "{certs}/server.pem", key = "{certs}/server.key" }}'
+        node, files = new_node(directory, settings), {"CA": "ca.pem", "CERT": "store.pem", "KEY": "store.key"}
+        variables = {f"LEASEHOLD_{variable}": str(certs / name) for variable, name in files.items()}
+        store = Daemon(directory, "store", "store", settings)
+        store.start(LEASEHOLD, LEASEHOLD_ENDPOINTS=node.address, **variables)
         tls = {"ca": certs / "ca.pem", "cert": certs / "app.pem", "key": certs / "app.key"}
         options = [f"--{name}={file}" for name, file in tls.items()]
         run(LEASEHOLD, "cluster", "init", "--timeout=300s", "--skip-wait", "--single", node.address, "--store", store.address, *options)
@@ -49,7 +49,7 @@ def expect_error(call, *words):
     wait_for(has_words, f"an error with {words}", timeout=30)
 
 
-def test_a_store_with_grant_keys_accepts_the_proof_of_a_lease(secured):
+def test_a_store_with_tls_accepts_the_proof_of_a_lease(secured):
     node, store, tls = secured
     context = ssl.create_default_context(cafile=tls["ca"])
     context.load_cert_chain(tls["cert"], tls["key"])

@@ -31,6 +31,8 @@ struct Claim {
     cancel: Notify,
     guard: OnceLock<LeaseGuard>,
     set: OnceLock<LeaseSet>,
+    /// The handles for the lease's grant, by number.
+    handles: Mutex<HashMap<u32, FencedStore>>,
 }
 
 struct Driver {
@@ -67,6 +69,18 @@ impl Driver {
             "increment" => {
                 let store = self.store.as_ref().expect("LEASEHOLD_STORE is set");
                 return Ok(json!({"value": increment(&store.fenced(guard())).await?}));
+            }
+            "write" => {
+                let store = self.store.as_ref().expect("LEASEHOLD_STORE is set");
+                let (new, number) =
+                    (store.fenced_by(&guard().grant())?, number(&request["handle"]));
+                let data = claim.handles.lock().entry(number).or_insert(new).clone();
+                let (key, value) = (text(&request["key"]), text(&request["value"]).to_owned());
+                match text(&request["mutation"]) {
+                    "put" => data.put(key, value).await?,
+                    "append" => data.append(key, value).await?,
+                    _ => data.delete(key).await?,
+                };
             }
             "stats" => {
                 let stats = self.client.stats();

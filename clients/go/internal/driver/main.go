@@ -21,6 +21,8 @@ type request struct {
 	ID, Of, Slots               int
 	Op, Resource, Note, Prefix  string
 	Worker, Work                string
+	Mutation, Key, Value        string
+	Handle                      int
 	AtMost                      int `json:"at_most"`
 	Resources                   []string
 	Shared                      bool
@@ -36,6 +38,7 @@ type object = map[string]any
 var (
 	client  *leasehold.Client
 	leases  sync.Map // *leasehold.Lease by the id of its acquire
+	handles sync.Map // *leasehold.FencedStore by the id of its acquire and its number
 	writing sync.Mutex
 )
 
@@ -170,6 +173,8 @@ func useLease(r request) {
 	case "increment":
 		value, err := increment(ctx, lease)
 		answer(r, object{"value": value}, err)
+	case "write":
+		answer(r, object{}, writeUnderGrant(ctx, lease, r))
 	case "release":
 		answer(r, object{}, lease.Release(ctx))
 	case "abandon":
@@ -197,6 +202,24 @@ func increment(ctx context.Context, lease *leasehold.Lease) (int, error) {
 	}
 	_, err = data.Put(ctx, "counter", []byte(strconv.Itoa(value+1)))
 	return value + 1, err
+}
+
+func writeUnderGrant(ctx context.Context, lease *leasehold.Lease, r request) error {
+	store, err := openStore()
+	if err != nil {
+		log.Fatal(err)
+	}
+	fresh, err := store.FencedBy(lease.Grant())
+	if err != nil {
+		return err
+	}
+	data, _ := handles.LoadOrStore([2]int{r.Of, r.Handle}, fresh)
+	mutations := map[string]leasehold.Mutation{
+		"put": leasehold.Put(r.Key, []byte(r.Value)), "append": leasehold.Append(r.Key, []byte(r.Value)),
+		"delete": leasehold.Delete(r.Key),
+	}
+	_, err = data.(*leasehold.FencedStore).Write(ctx, mutations[r.Mutation])
+	return err
 }
 
 func observe(r request) {

@@ -6,7 +6,7 @@ import sys
 from collections.abc import Coroutine
 from functools import cache, partial
 
-from leasehold_client import AsyncClient, AsyncLease, AsyncLeaseSet, AsyncShard, AsyncStore, Error, _native
+from leasehold_client import AsyncClient, AsyncFencedStore, AsyncLease, AsyncLeaseSet, AsyncShard, AsyncStore, Error, _native
 
 from protocol import (
     Message,
@@ -14,6 +14,7 @@ from protocol import (
     describe,
     describe_stats,
     log_to_stderr,
+    mutation,
     options,
     send,
     send_leader,
@@ -55,6 +56,7 @@ async def work(request: Message, shard: AsyncShard) -> None:
 async def main() -> None:
     client = AsyncClient()
     leases: dict[int, AsyncLease] = {}
+    handles: dict[tuple[int, int], AsyncFencedStore] = {}
     sets: dict[int, AsyncLeaseSet] = {}
     acquires: dict[int, asyncio.Task[None]] = {}
     stops: dict[int, asyncio.Event] = {}
@@ -100,6 +102,9 @@ async def main() -> None:
                     answer |= describe(leases[of])
                 case "increment":
                     answer["value"] = await increment(leases[of])
+                case "write":
+                    data = handles.setdefault((of, request["handle"]), open_store().fenced(leases[of].grant()))
+                    await data.write(mutation(request))
                 case "shards":
                     stops[of] = asyncio.Event()
                     await client.run_shards(work=partial(work, request), stop=stops[of], **shards_options(request))

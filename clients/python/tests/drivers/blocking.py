@@ -10,7 +10,7 @@ from typing import Any
 import gevent
 import gevent.monkey
 from gevent.fileobject import FileObjectPosix
-from leasehold_client import Client, Error, Lease, LeaseSet, Shard, Store, _native
+from leasehold_client import Client, Error, FencedStore, Lease, LeaseSet, Shard, Store, _native
 
 from protocol import (
     Message,
@@ -18,6 +18,7 @@ from protocol import (
     describe,
     describe_stats,
     log_to_stderr,
+    mutation,
     options,
     send,
     send_leader,
@@ -59,6 +60,7 @@ def work(request: Message, shard: Shard) -> None:
 def main() -> None:
     client = Client()
     leases: dict[int, Lease] = {}
+    handles: dict[tuple[int, int], FencedStore] = {}
     sets: dict[int, LeaseSet] = {}
     stops: dict[int, threading.Event] = {}
     acquires: dict[int, Any] = {}
@@ -99,6 +101,9 @@ def main() -> None:
                     answer |= describe(leases[of])
                 case "increment":
                     answer["value"] = increment(leases[of])
+                case "write":
+                    data = handles.setdefault((of, request["handle"]), open_store().fenced(leases[of].grant()))
+                    data.write(mutation(request))
                 case "shards":
                     stops[of] = threading.Event()
                     client.run_shards(work=partial(work, request), stop=stops[of], **shards_options(request))

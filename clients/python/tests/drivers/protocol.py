@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from dataclasses import asdict
 from typing import Any
 
-from leasehold_client import AsyncLease, AsyncShard, Error, Holder, Lease, LeaseLost, Shard, Stats, Unavailable
+from leasehold_client import AsyncLease, AsyncShard, Error, Holder, Lease, LeaseLost, Mutation, Shard, Stats, Unavailable
 
 Message = dict[str, Any]
 
@@ -35,6 +35,12 @@ def shards_options(request: Message) -> Message:
     if "stop_timeout" in request:
         given["stop_timeout"] = request["stop_timeout"] / 1000
     return {"group": given.pop("resource"), "count": given.pop("slots")} | given
+
+
+def mutation(request: Message) -> Mutation:
+    if request["mutation"] == "delete":
+        return Mutation.delete(request["key"])
+    return (Mutation.put if request["mutation"] == "put" else Mutation.append)(request["key"], request["value"])
 
 
 @contextmanager

@@ -29,6 +29,7 @@ final class Driver {
   private final Leasehold client = Leasehold.fromEnv();
   private final Store store = System.getenv("LEASEHOLD_STORE") == null ? null : Store.fromEnv();
   private final Map<Integer, Lease> leases = new ConcurrentHashMap<>();
+  private final Map<String, FencedStore> handles = new ConcurrentHashMap<>();
   private final Map<Integer, Interrupter> acquires = new ConcurrentHashMap<>();
   private final ExecutorService threads = Executors.newCachedThreadPool();
 
@@ -107,6 +108,16 @@ final class Driver {
         long value = data.get("counter").map(entry -> Long.parseLong(entry.text())).orElse(0L) + 1;
         data.put("counter", Long.toString(value));
         response.addProperty("value", value);
+      }
+      case "write" -> {
+        String name = request.text("of") + "/" + request.text("handle");
+        FencedStore data = handles.computeIfAbsent(name, it -> store.fenced(lease.grant()));
+        byte[] value = request.text("value").getBytes(UTF_8);
+        switch (request.text("mutation")) {
+          case "put" -> data.put(request.text("key"), value);
+          case "append" -> data.append(request.text("key"), value);
+          default -> data.delete(request.text("key"));
+        }
       }
       case "observe" -> threads.execute(() -> observe(id, request.text("resource")));
       case "stats" -> {
