@@ -1,4 +1,4 @@
-# The same cluster with TLS on all connections, and with proofs of grants. Its keys are generated at the first start.
+# The same cluster with TLS on all connections. Its keys are generated at the first start.
 # It has no access rules, so every client with a certificate is an admin. In this directory:
 #
 #   export COMPOSE_FILE=docker-compose.yml:docker-compose.tls.yml
@@ -25,7 +25,6 @@ x-server: &server
   LEASEHOLD__TLS__CERTIFICATE: /certs/server.pem
   LEASEHOLD__TLS__KEY: /certs/server.key
   LEASEHOLD__TLS__CA: /certs/ca.pem
-  LEASEHOLD__GRANT_KEYS: /certs/grant.keys
 
 x-node: &node
   <<: *certs

@@ -43,7 +43,7 @@ x-container: &container
   restart: unless-stopped
   stop_grace_period: 15s
 
-# With these variables, the CLI needs no flags inside a container.
+# With these variables, the store finds its cluster, and the CLI needs no flags inside a container.
 x-client: &client
   LEASEHOLD_ENDPOINTS: lease-1:7100,lease-2:7100,lease-3:7100
   LEASEHOLD_STORE: store:7300
@@ -91,12 +91,12 @@ services:
     volumes: ["lease-3:/data"]
 
   # Initialises the cluster and binds the store if all volumes are empty. After the first lease, it changes nothing. If it fails,
-  # `docker compose logs init` says what to do. A new cluster is unaware of earlier leases, so stop all holders before
-  # `down --volumes`.
+  # `docker compose logs init` says what to do. A new cluster is unaware of earlier leases, and `--skip-wait` lets it grant at once.
+  # So stop all holders before `down --volumes`.
   init:
     <<: *container
     restart: "no"
-    command: [cluster, init, --timeout, 60s, "lease-1:7100", "lease-2:7100", "lease-3:7100"]
+    command: [cluster, init, --skip-wait, --timeout, 60s, "lease-1:7100", "lease-2:7100", "lease-3:7100"]
     environment: *client
     depends_on:
       lease-1: {condition: service_started}

@@ -170,13 +170,13 @@ groups:
           summary: "{{ $value | humanizePercentage }} of {{ $labels.limit }} is in use on {{ $labels.job }}. One client gets at most 50%."
           runbook: docs/alerts.md#nearlimit
 
-      - alert: StoreNeedsPrune
+      - alert: StoreManyResources
         expr: leasehold_limit_used{limit="resources_max"} / leasehold_limit_max > 0.4
         for: 10m
         labels: {service: leasehold, severity: ticket}
         annotations:
-          summary: "The store {{ $labels.instance }} uses {{ $value | humanizePercentage }} of resources_max. Run `leasehold data prune` before 50%."
-          runbook: docs/alerts.md#storeneedsprune
+          summary: "The store {{ $labels.instance }} uses {{ $value | humanizePercentage }} of resources_max. Delete unused data, or raise the limit before 50%."
+          runbook: docs/alerts.md#storemanyresources
 
       - alert: LimitReached
         expr: round(sum by (cluster, job, limit) (increase(leasehold_limit_reached_total[15m]))) > 0

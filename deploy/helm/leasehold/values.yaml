@@ -8,13 +8,13 @@ init:
 # of any client plus its lock-delay.
 gracePeriod: ""
 
-# Switches on TLS, access rules and proofs of grants. The pods then need the Secrets NAME-server, NAME-peer, NAME-operator,
-# NAME-backup and NAME-grant, where NAME is the name of the nodes' StatefulSet. `leasehold certs --secrets NAME` prints them.
+# Switches on TLS and access rules. The pods then need the Secrets NAME-server, NAME-peer, NAME-operator,
+# NAME-backup and NAME-store, where NAME is the name of the nodes' StatefulSet. `leasehold certs --secrets NAME` prints them.
 secure: false
 # With `secure`: the prefixes that each application may use, such as {reports: [jobs/]}. The application's certificate has
 # the common name `reports`, and is in the Secret NAME-reports.
 applications: {}
-# With `secure`: cert-manager creates two CAs, and issues all certificates. You create only the Secret NAME-grant.
+# With `secure`: cert-manager creates two CAs, and issues all certificates.
 certManager: false
 
 image:
@@ -81,15 +81,7 @@ backup:
   resources:
     requests: {cpu: 10m, memory: 32Mi}
 
-# A CronJob that runs `leasehold data prune` for each prefix.
-prune:
-  # Such as [orders/, jobs/]. Empty: no pruning.
-  prefixes: []
-  schedule: "30 * * * *"
-  resources:
-    requests: {cpu: 10m, memory: 32Mi}
-
-# The next three values name your own Secrets. With `secure`, each one replaces a default. Without it, each one switches on
+# The next two values name your own Secrets. With `secure`, each one replaces a default. Without it, each one switches on
 # only its own protection.
 
 # Secrets with the keys `tls.crt`, `tls.key` and `ca.crt`, as cert-manager writes them.
@@ -99,16 +91,17 @@ tls:
   # For `kubectl exec POD -- leasehold`, the init Job and the web UI. This client needs `admin` and `inspect`.
   # The rules of `secure` expect the common name `operator`.
   clientSecret: ""
-  # For the CronJobs. This client needs `backup` and `prune`. The rules of `secure` expect the common name `backup`.
+  # For the CronJob. This client needs `backup`. The rules of `secure` expect the common name `backup`.
   # Without `secure`, the default is `clientSecret`.
   backupSecret: ""
+  # For the store's calls to the nodes. This client needs `store`. The rules of `secure` expect the common name `store`.
+  # Without access rules, the default is `clientSecret`.
+  storeSecret: ""
   # For the peer port. Use a dedicated CA.
   peerSecret: ""
 
 # A Secret with the key `access.toml`, which contains all access rules. It replaces `applications`.
 accessSecret: ""
-# A Secret with the key `grant.keys`. Stores use these keys to detect forged tokens.
-grantKeysSecret: ""
 
 podSecurityContext:
   runAsNonRoot: true

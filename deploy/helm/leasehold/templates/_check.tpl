@@ -11,10 +11,8 @@ store: {enabled: bool, replicas: number, postgres: {urlSecret: string, caSecret:
   podAnnotations: map, podSpec: map}
 ui: {enabled: bool, hosts: list, resources: map, podAnnotations: map, podSpec: map}
 backup: {existingClaim: string, schedule: string, keep: number, resources: map}
-prune: {prefixes: list, schedule: string, resources: map}
-tls: {serverSecret: string, clientSecret: string, backupSecret: string, peerSecret: string}
+tls: {serverSecret: string, clientSecret: string, backupSecret: string, storeSecret: string, peerSecret: string}
 accessSecret: string
-grantKeysSecret: string
 podSecurityContext: map
 networkPolicy: {enabled: bool, clients: list}
 monitoring: {enabled: bool, rules: string, labels: map}
@@ -56,17 +54,22 @@ monitoring: {enabled: bool, rules: string, labels: map}
 {{- if and (hasKey $v "gracePeriod") (not (regexMatch "^([0-9]+ ?(ms|s|m|min|h|d|days?) ?)*$" (toString $v.gracePeriod))) }}
   {{- include "leasehold.fail" (list "gracePeriod is %v, but must be a duration with a unit, such as 90s or 2m." $v.gracePeriod) }}
 {{- end }}
-{{- /* A parent chart adds these two keys. */}}
-{{- include "leasehold.checkTypes" (list "" (omit $v "global" "enabled") (include "leasehold.types" . | fromYaml)) }}
+{{- range $key, $reason := dict "grantKeysSecret" "the store gets its key from the cluster" "prune" "the store prunes by itself" }}
+  {{- if not (kindIs "invalid" (index $v $key)) }}
+    {{- include "leasehold.fail" (list "%v is not a value of this chart, because %v. Remove it from your values, or upgrade with --reset-then-reuse-values --set %v=null." $key $reason $key) }}
+  {{- end }}
+{{- end }}
+{{- /* A parent chart adds the first two keys. Helm can keep the other two as null. */}}
+{{- include "leasehold.checkTypes" (list "" (omit $v "global" "enabled" "grantKeysSecret" "prune") (include "leasehold.types" . | fromYaml)) }}
 {{- if $v.secure }}
   {{- range $key, $ending := dict "serverSecret" "server" "clientSecret" "operator" "backupSecret" "backup" "peerSecret" "peer" }}
     {{- $_ := set $v.tls $key (get $v.tls $key | default (print $name "-" $ending)) }}
   {{- end }}
   {{- $_ := set $v "accessSecret" ($v.accessSecret | default (print $name "-rules")) }}
-  {{- $_ := set $v "grantKeysSecret" ($v.grantKeysSecret | default (print $name "-grant")) }}
+  {{- if $v.store.enabled }}{{ $_ := set $v.tls "storeSecret" ($v.tls.storeSecret | default (print $name "-store")) }}{{ end }}
 {{- end }}
 {{- range $application, $prefixes := $v.applications }}
-  {{- $reserved := list "backup" "ca" "grant" "operator" "peer" "peer-ca" "rules" "server" }}
+  {{- $reserved := list "backup" "ca" "operator" "peer" "peer-ca" "rules" "server" "store" }}
   {{- if kindIs "invalid" $prefixes }}
     {{- $_ := unset $v.applications $application }}
   {{- else if or (has $application $reserved) (not (regexMatch "^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$" $application)) }}
@@ -88,17 +91,19 @@ monitoring: {enabled: bool, rules: string, labels: map}
 {{- else if lt (int $v.store.replicas) 1 }}
   {{- include "leasehold.fail" (list "store.replicas is %v, but must be at least 1. For no store, set store.enabled=false." $v.store.replicas) }}
 {{- else if and (gt (int $v.store.replicas) 1) (not $v.store.postgres.urlSecret) }}
-  {{- include "leasehold.fail" (list "store.replicas is %v, but must be 1, because stores with their own volumes would accept each other's old tokens. For more stores, set store.postgres.urlSecret." $v.store.replicas) }}
+  {{- include "leasehold.fail" (list "store.replicas is %v, but must be 1, because each store would have its own data. For more stores, set store.postgres.urlSecret." $v.store.replicas) }}
 {{- else if and $v.store.postgres.caSecret (not $v.store.postgres.urlSecret) }}
   {{- include "leasehold.fail" (list "store.postgres.caSecret needs store.postgres.urlSecret. Set both, or neither.") }}
 {{- else if lt (int $v.backup.keep) 1 }}
   {{- include "leasehold.fail" (list "backup.keep is %v, but must be at least 1. For no backups, leave backup.existingClaim empty." $v.backup.keep) }}
-{{- else if and $v.prune.prefixes (not $v.store.enabled) }}
-  {{- include "leasehold.fail" (list "prune.prefixes needs a store. Set store.enabled=true, or remove the prefixes.") }}
 {{- else if and $v.certManager (not $v.secure) }}
   {{- include "leasehold.fail" (list "certManager has no effect without TLS. Set secure=true.") }}
 {{- else if and $v.tls.backupSecret (not $v.tls.serverSecret) }}
   {{- include "leasehold.fail" (list "tls.backupSecret has no effect without TLS. Set secure=true.") }}
+{{- else if and $v.tls.storeSecret (not $v.tls.serverSecret) }}
+  {{- include "leasehold.fail" (list "tls.storeSecret has no effect without TLS. Set secure=true.") }}
+{{- else if and $v.store.enabled $v.accessSecret $v.tls.serverSecret (not $v.tls.storeSecret) }}
+  {{- include "leasehold.fail" (list "accessSecret needs tls.storeSecret, because the store is a client of the nodes. Set it to a Secret with a client certificate, and give that client the permission `store` on the resource \"\".") }}
 {{- else if ne (empty $v.tls.serverSecret) (empty $v.tls.clientSecret) }}
   {{- include "leasehold.fail" (list "tls.serverSecret and tls.clientSecret belong together, because the chart's own commands need a certificate. Set both, or neither.") }}
 {{- else if and $v.monitoring.rules (not (hasKey (fromYaml $v.monitoring.rules) "groups")) }}

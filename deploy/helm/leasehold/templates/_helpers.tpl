@@ -83,7 +83,7 @@ readinessProbe: {httpGet: {path: /readyz, port: metrics}, periodSeconds: 2, time
 {{- end }}
 
 {{/*
-The variables with which the CLI finds the servers. They list only three nodes, because otherwise scaling would
+The variables with which the CLI and the store find the servers. They list only three nodes, because otherwise scaling would
 restart all pods.
 */}}
 {{- define "leasehold.endpoints" -}}
@@ -93,7 +93,7 @@ restart all pods.
 {{- end }}
 {{- end }}
 
-{{/* The variables with the CLI's client certificate. */}}
+{{/* The variables with the pod's client certificate. */}}
 {{- define "leasehold.credentials" -}}
 {{- if .Values.tls.clientSecret -}}
 - {name: LEASEHOLD_CA, value: /etc/leasehold/client/ca.crt}
@@ -115,7 +115,6 @@ restart all pods.
 {{- define "leasehold.security" -}}
 tls: {{ include "leasehold.tls" (list "server" .Values.tls.serverSecret) }}
 {{ if .Values.accessSecret }}access: /etc/leasehold/access/access.toml{{ end }}
-{{ if .Values.grantKeysSecret }}grant_keys: /etc/leasehold/grant/grant.keys{{ end }}
 {{- end }}
 
 {{/* Turns nested settings into variables. Takes their path in the values, the chart's settings, and the user's. */}}

@@ -1,7 +1,7 @@
 {{/* The access file of `secure`. A JSON list of strings is also valid TOML. */}}
 {{- define "leasehold.rules" }}
 {{- $rules := list (list "operator" (list "") "admin force inspect hold read write") (list "backup" (list "") "backup") }}
-{{- with .Values.prune.prefixes }}{{ $rules = append $rules (list "backup" . "prune") }}{{ end }}
+{{- if .Values.store.enabled }}{{ $rules = append $rules (list "store" (list "") "store") }}{{ end }}
 {{- range $name, $prefixes := .Values.applications }}{{ $rules = append $rules (list $name $prefixes "hold inspect read write") }}{{ end }}
 {{- range $rules -}}
 [[rule]]

@@ -43,6 +43,7 @@ spec: {ca: {secretName: {{ $name }}-{{ . }}}}
 
 {{- /* A client has no DNS name, because that name would become its principal. */}}
 {{- $clients := dict "operator" $tls.clientSecret "backup" $tls.backupSecret }}
+{{- if .Values.store.enabled }}{{ $_ := set $clients "store" $tls.storeSecret }}{{ end }}
 {{- range $client, $_ := .Values.applications }}{{ $_ := set $clients $client (print $name "-" $client) }}{{ end }}
 {{- range $client, $secret := $clients }}
 {{- $fields := dict "commonName" $client "usages" (list "digital signature" "client auth") }}

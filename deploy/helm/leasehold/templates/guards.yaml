@@ -17,8 +17,8 @@
   {{- end }}
 {{- end }}
 
-{{- $secrets := dict "server" "tls.serverSecret" "peer" "tls.peerSecret" "access" "accessSecret" "grant" "grantKeysSecret" }}
-{{- $new := dict "server" $.Values.tls.serverSecret "peer" $.Values.tls.peerSecret "access" $.Values.accessSecret "grant" $.Values.grantKeysSecret }}
+{{- $secrets := dict "server" "tls.serverSecret" "peer" "tls.peerSecret" "access" "accessSecret" }}
+{{- $new := dict "server" $.Values.tls.serverSecret "peer" $.Values.tls.peerSecret "access" $.Values.accessSecret }}
 {{- range dig "spec" "template" "spec" "volumes" list (lookup "apps/v1" "StatefulSet" $namespace $name) }}
   {{- if and (hasKey $secrets .name) (not (get $new .name)) }}
     {{- include "leasehold.fail" (list "%v is empty, but was %v, so the upgrade would switch this protection off. To keep your earlier values, add --reset-then-reuse-values.\nIf you want it off, run this before the upgrade:\n  kubectl delete -n %v statefulset %v --cascade=orphan" (get $secrets .name) .secret.secretName $namespace $name) }}
@@ -26,13 +26,21 @@
 {{- end }}
 
 {{- if and $.Values.secure (not $.Values.certManager) }}
-  {{- range $.Values.tls | values | concat (list $.Values.grantKeysSecret) | sortAlpha }}
+  {{- range omit $.Values.tls "storeSecret" | values | sortAlpha }}
     {{- if and (hasPrefix (print $name "-") .) (not (lookup "v1" "Secret" $namespace .)) }}
-      {{- include "leasehold.fail" (list "secure=true needs the Secret %v, which does not exist. Create the Secrets first:\n  leasehold certs certs --host '*.%v.svc' --client operator --client backup --secrets %v | kubectl apply -n %v --server-side -f -" . $namespace $name $namespace) }}
+      {{- include "leasehold.fail" (list "secure=true needs the Secret %v, which does not exist. Create the Secrets first:\n  leasehold certs certs --host '*.%v.svc' --client operator --client backup --client store --secrets %v | kubectl apply -n %v --server-side -f -" . $namespace $name $namespace) }}
     {{- end }}
   {{- end }}
-{{- else if and $.Values.certManager (not (lookup "v1" "Secret" $namespace $.Values.grantKeysSecret)) }}
-  {{- include "leasehold.fail" (list "The Secret %v does not exist, and cert-manager cannot create it. Run:\n  kubectl create secret generic %v -n %v --from-literal=grant.keys=$(openssl rand -hex 32)" $.Values.grantKeysSecret $.Values.grantKeysSecret $namespace) }}
+  {{- if and (eq $.Values.tls.storeSecret (print $name "-store")) (not (lookup "v1" "Secret" $namespace $.Values.tls.storeSecret)) }}
+    {{- include "leasehold.fail" (list "The store needs the Secret %v to reach the nodes, but it does not exist. Run this where the directory `certs` of the other Secrets is:\n  leasehold certs certs --client store --secrets %v | kubectl apply -n %v --server-side -f -\nWith your own CA, set tls.storeSecret to a Secret with a client certificate for the common name `store`." $.Values.tls.storeSecret $name $namespace) }}
+  {{- end }}
+{{- end }}
+{{- /* A store with the certificate of `clientSecret` is an admin, and needs no rule. */}}
+{{- if and $.Values.store.enabled $.Values.accessSecret (ne $.Values.accessSecret (print $name "-rules")) (not (has $.Values.tls.storeSecret (list "" $.Values.tls.clientSecret))) }}
+  {{- $rules := dig "data" "access.toml" "" (lookup "v1" "Secret" $namespace $.Values.accessSecret) | b64dec }}
+  {{- if and $rules (not (regexMatch `["']store["']` $rules)) }}
+    {{- include "leasehold.fail" (list "No rule in the Secret %v has the permission `store`, so the store could not check tokens. Add this rule, with the principal of %v:\n  [[rule]]\n  principals = [\"cn:store\"]\n  resources = [\"\"]\n  may = [\"store\"]" $.Values.accessSecret $.Values.tls.storeSecret) }}
+  {{- end }}
 {{- end }}
 
 {{- $ready := list }}

@@ -15,7 +15,7 @@ peer_tls: {{ include "leasehold.tls" (list "peer" .Values.tls.peerSecret) }}
 {{- $name := include "leasehold.name" . }}
 {{- $labels := include "leasehold.labels" (list . "node") }}
 {{- $pod := list . "node" .Values.nodes (dict "server" .Values.tls.serverSecret "client" .Values.tls.clientSecret
-  "peer" .Values.tls.peerSecret "access" .Values.accessSecret "grant" .Values.grantKeysSecret) }}
+  "peer" .Values.tls.peerSecret "access" .Values.accessSecret) }}
 {{- /*
 A service mesh must forward the peer port as plain TCP, because the nodes authenticate each connection. Linkerd reads this annotation.
 Istio reads the port's appProtocol, or its name.

@@ -16,8 +16,8 @@ data_dir: /data
 {{- $name := printf "%s-store" (include "leasehold.name" .) }}
 {{- $labels := include "leasehold.labels" (list . "store") }}
 {{- $postgres := .Values.store.postgres.urlSecret }}
-{{- $pod := list . "store" .Values.store (dict "server" .Values.tls.serverSecret "client" .Values.tls.clientSecret
-  "postgres" .Values.store.postgres.caSecret "access" .Values.accessSecret "grant" .Values.grantKeysSecret) }}
+{{- $pod := list . "store" .Values.store (dict "server" .Values.tls.serverSecret "client" (.Values.tls.storeSecret | default .Values.tls.clientSecret)
+  "postgres" .Values.store.postgres.caSecret "access" .Values.accessSecret) }}
 apiVersion: apps/v1
 kind: {{ if $postgres }}Deployment{{ else }}StatefulSet{{ end }}
 {{ include "leasehold.metadata" (list . "-store" "store") }}
@@ -66,7 +66,7 @@ spec:
   {{- if $postgres }}
   selector: { {{- $labels }}}
   {{- else }}
-  # Select only the first pod, because a second one from `kubectl scale` would have its own volume, and accept old tokens.
+  # Select only the first pod, because a second one from `kubectl scale` would have its own, empty volume.
   selector: {statefulset.kubernetes.io/pod-name: {{ $name }}-0}
   publishNotReadyAddresses: true
   {{- end }}
