@@ -185,8 +185,8 @@ class TestWithoutTls:
         )
         client.run("data", "adopt", re.search(r"^cluster +(\S+)", client.attempt("status").stdout, re.M)[1])
         assert put(late).returncode == 73
-        # While the refused lease lives, `status` reports it to the next test.
-        assert "compose/emptied" in (done := client.attempt("status")).stdout + done.stderr and done.returncode == 1, done
+        is_revoked = lambda: client.attempt("renew", "compose/emptied", "--token", late).returncode == 76
+        wait_for(is_revoked, "the revocation of the refused lease", pause=0.5)
         client.run("release", "compose/emptied", "--token", late)
         client.run("lock", "compose/next", "--", client.binary, "data", "put", "compose/next", "owner", "me")
 
@@ -230,7 +230,8 @@ class TestWithTls:
             client.binary, "--timeout", "2s", "acquire", "compose/tls", env={"LEASEHOLD_ENDPOINTS": ",".join(client.endpoints)}
         ).returncode, "acquired without a certificate"
         client.run("lock", "compose/tls", "--", client.binary, "data", "put", "compose/tls", "owner", "me")
-        assert "proof" in client.attempt("data", "put", "compose/tls", "owner", "forged", "--token", 1 << 62).stderr
+        assert client.attempt("data", "put", "compose/tls", "owner", "forged", "--token", 1 << 62).returncode == 73
+        client.run("lock", "compose/tls", "--", client.binary, "data", "put", "compose/tls", "owner", "next")
 
     def test_backups_restore_the_cluster_and_the_store(self, client):
         client.run("cluster", "set", "claims_max", 54321)

@@ -10,7 +10,7 @@ from cluster import kubectl
 from testkit import ROOT, Process, attempt, block, expect, json_rows, run, wait_for
 
 CHART = ROOT / "deploy" / "helm" / "leasehold"
-HELD, UNAVAILABLE = 75, 69
+HELD, STALE_TOKEN, UNAVAILABLE = 75, 73, 69
 
 
 def assert_fails(done, *words):

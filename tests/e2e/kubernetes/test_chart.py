@@ -16,7 +16,7 @@ from urllib.request import urlopen
 import pytest
 
 from cluster import IP, define_kinds, kubectl
-from release import CHART, ContendedLease, assert_fails
+from release import CHART, STALE_TOKEN, ContendedLease, assert_fails
 from testkit import ROOT, TIMEOUT, Failure, Process, attempt, refuses_a_late_write, release_file, run, wait_for
 
 BAD_VALUES = {
@@ -35,7 +35,10 @@ BAD_VALUES = {
     "store.replicas=0": "set store.enabled=false",
     "store.postgres.caSecret=ca": "Set both",
     "backup.keep=0": "at least 1",
-    "prune.prefixes={a/},store.enabled=false": "needs a store",
+    "grantKeysSecret=keys": "--set grantKeysSecret=null",
+    "tls.storeSecret=store": "Set secure=true",
+    "accessSecret=c,tls.serverSecret=a,tls.clientSecret=b": "needs tls.storeSecret",
+    "applications.store={a/},secure=true": "Choose a name",
     "tls.serverSecret=server": "Set both",
     "tls.backupSecret=backup": "Set secure=true",
     "certManager=true": "Set secure=true",
@@ -78,18 +81,17 @@ def test_the_helm_notes_warn_about_missing_protections_and_backups(release):
     notes = lambda values: release.helm("install", "--dry-run=server", f"--set=init=false,{values}").partition("NOTES:")[2]
     for values, words in {
         "backup.keep=1": "No backup is configured",
-        "backup.existingClaim=typo,prune.prefixes={a/}": "create the PersistentVolumeClaim typo",
+        "backup.existingClaim=typo": "create the PersistentVolumeClaim typo",
         "ui.enabled=false": everybody,
         "accessSecret=c": everybody,
         f"{tls},nodes.settings.tls.plain_text=true": everybody,
         f"{tls},store.settings.tls.require_client_certificate=false": everybody,
         tls: "every pod with a client certificate is an admin",
-        f"{tls},accessSecret=c": "the store accepts forged tokens",
-        f"{tls},grantKeysSecret=d": "between the nodes is not encrypted",
-        f"{tls},prune.prefixes={{a/}}": "the CronJobs use the certificate of an admin",
+        f"{tls},accessSecret=c,tls.storeSecret=d": "between the nodes is not encrypted",
+        f"{tls},backup.existingClaim=e": "the CronJob uses the certificate of an admin",
     }.items():
         assert words in notes(values), f"with {values}, the notes do not say {words!r}"
-    assert "WARNING" not in notes(f"{tls},tls.peerSecret=p,accessSecret=c,grantKeysSecret=d"), "the notes warn in spite of all protections"
+    assert "WARNING" not in notes(f"{tls},tls.peerSecret=p,accessSecret=c,tls.storeSecret=d"), "the notes warn in spite of all protections"
 
 
 def test_the_peer_port_is_declared_as_plain_tcp_for_service_meshes(release):
@@ -236,13 +238,13 @@ def test_a_tls_cluster_survives_certificate_rotation_and_recovers_from_volume_lo
 
 
 @pytest.mark.long
-def test_a_lease_survives_enabling_tls_access_rules_and_proofs(release):
+def test_a_lease_survives_enabling_tls_and_access_rules(release):
     release.install()
     release.create_secrets()
     with ContendedLease(release, "10s") as lease:
-        assert "accepts forged tokens" in release.run_block("tls.plain_text=true"), "the notes do not warn"
+        assert "is an admin" in release.run_block("tls.plain_text=true"), "the notes do not warn"
         lease.wait_for_rival()
-    release.wait(lambda: "NO_PROOFS" in release.attempt("--output=json", "doctor").stdout, "the warning of `doctor`")
+    release.run("lock", "job", "--", "leasehold", "data", "put", "job", "key", "value")
     with ContendedLease(release, "10s", *release.identity()) as lease:
         optional = "nodes.settings.tls.require_client_certificate=false,store.settings.tls.require_client_certificate=false"
         release.shell(f"{release.block('tls.plain_text=false').rstrip()} --set {optional}")
@@ -252,7 +254,7 @@ def test_a_lease_survives_enabling_tls_access_rules_and_proofs(release):
     for command in ["acquire", "anonymous"], ["data", "get", "job", "key"]:
         assert attempt(*release.client(release.identity()[0], *command)).returncode == 77, f"an unauthenticated client may {command}"
     release.run("lock", "job", "--", "leasehold", "data", "put", "job", "key", "value")
-    assert_fails(release.attempt("data", "put", "job", "key", "forged", f"--token={1 << 62}"), "proof")
+    assert release.attempt("data", "put", "job", "key", "forged", f"--token={1 << 62}").returncode == STALE_TOKEN
     release.wait(lambda: fetch(f"http://{release.address('leasehold-ui', 7600)}"), "the web UI behind its Service")
 
 
@@ -262,8 +264,6 @@ def test_cron_job_backups_work_with_access_rules_and_restore_an_uninstalled_rele
     release.run("cluster", "set", "claims_max", "54321")
     release.run("lock", "jobs/report", "--", "leasehold", "data", "put", "jobs/report", "status", "done")
     release.run_block("backup.existingClaim")
-    kubectl("patch", "cronjob", "leasehold-prune", '--patch={"spec": {"schedule": "* * * * *"}}')
-    release.wait(lambda: release.get("cronjobs", "prune")["leasehold-prune"]["status"].get("lastSuccessfulTime"), "a scheduled pruning")
     release.shell("helm get values leasehold --output=yaml > values.yaml; helm uninstall leasehold --wait")
     kubectl("delete", "pvc", "--selector=app.kubernetes.io/instance=leasehold")
     release.run_block("image: busybox")

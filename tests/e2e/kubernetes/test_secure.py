@@ -1,22 +1,23 @@
 """The secure install of docs/kubernetes.md, as an application sees it."""
 
 import json
+import re
 import shutil
 from pathlib import Path
 
 import pytest
 
 from cluster import create, define_kinds, kubectl
-from release import assert_fails
+from release import STALE_TOKEN, assert_fails
 from testkit import Process, attempt, run, wait_for
 
 NOT_ALLOWED = 77
 
 
 def check_the_application(release):
-    """Runs the guide's pod. Its identity and that of the CronJobs must allow nothing else."""
+    """Runs the guide's pod. Its identity, and those of the CronJob and the store, must allow nothing else."""
     assert release.run_block("name: reports}").split()[-1] == "done", "the pod has not written"
-    reports, backup = release.identity("reports"), release.identity("backup")
+    reports, backup, store = map(release.identity, ["reports", "backup", "store"])
     for identity, command in [
         (reports, "acquire billing/x"),
         (reports, "data get billing/x key"),
@@ -24,12 +25,17 @@ def check_the_application(release):
         (backup, "acquire jobs/report"),
         (backup, "cluster set claims_max 54321"),
         (backup, "data prune jobs/"),
+        (store, "acquire jobs/report"),
+        (store, "cluster backup -"),
     ]:
         done = attempt(*release.client(*identity, *command.split()))
         assert done.returncode == NOT_ALLOWED, f"{command}: {done.stderr}"
-    assert_fails(attempt(*release.client(*reports, "data", "put", "jobs/report", "status", "forged", f"--token={1 << 62}")), "proof")
+    forged = attempt(*release.client(*reports, "data", "put", "jobs/report", "status", "forged", f"--token={1 << 62}"))
+    assert forged.returncode == STALE_TOKEN, forged.stderr
+    [pod] = release.get("pods", "store").values()
+    assert "leasehold-operator" not in json.dumps(pod["spec"]["volumes"]), "the store has the certificate of an admin"
     findings = {it["reason"] for it in json.loads(release.run("--output=json", "doctor"))["findings"]}
-    assert not findings & {"NO_TLS", "NO_ACCESS_RULES", "NO_PROOFS", "CERTIFICATE", "SERVERS_DIFFER"}, findings
+    assert not findings & {"NO_TLS", "NO_ACCESS_RULES", "NO_CLUSTER", "CERTIFICATE", "SERVERS_DIFFER"}, findings
 
 
 def test_the_guide_gives_an_application_pod_its_own_identity(release):
@@ -37,6 +43,20 @@ def test_the_guide_gives_an_application_pod_its_own_identity(release):
     notes = release.install_securely()
     assert notes.count("WARNING") == 1 and "WARNING: init=true" in notes, notes
     check_the_application(release)
+
+
+def test_the_chart_names_a_missing_secret_or_rule_of_the_store(release):
+    release.create_secrets()
+    install = lambda *options: release.try_helm("install", "--dry-run=server", "--set=init=true,secure=true", *options)
+    kubectl("delete", "secret", "leasehold-store")
+    release.shell(re.search("leasehold certs .*", assert_fails(install(), "needs the Secret leasehold-store"))[0])
+    assert install().returncode == 0
+    kubectl("create", "secret", "generic", "own", "--from-literal=access.toml=# no rules")
+    rule = assert_fails(install("--set=accessSecret=own"), "permission `store`").partition("[[rule]]")[2]
+    kubectl("create", "secret", "generic", "mended", f"--from-literal=access.toml=[[rule]]{rule}")
+    assert install("--set=accessSecret=mended").returncode == 0
+    assert_fails(install("--set=prune.prefixes={a/}"), "--set prune=null")
+    assert install("--set=prune=null,grantKeysSecret=null").returncode == 0
 
 
 @pytest.mark.long
@@ -76,10 +96,9 @@ def issue_certificates(directory):
 @pytest.mark.long
 def test_the_certificates_that_the_chart_asks_of_cert_manager_secure_a_cluster(release):
     define_kinds("cert-manager.io", "Certificate", "Issuer")
-    assert_fails(release.try_helm("install", "--set=init=true,secure=true,certManager=true"), "kubectl create secret generic leasehold-grant")
     install = Process(release.directory, "install", ["bash", "-ec", release.block("certManager=true")], cwd=release.directory)
     counts = lambda: [len(kubectl("get", kind, "--output=name").split()) for kind in ("certificates", "issuers")]
-    wait_for(lambda: counts() == [7, 3], "the Certificates and their Issuers", install)
+    wait_for(lambda: counts() == [8, 3], "the Certificates and their Issuers", install)
     issue_certificates(release.directory)
     release.wait_until_healthy()
     check_the_application(release)
@@ -127,5 +146,5 @@ def test_a_secure_cluster_is_restored_after_it_has_lost_all_volumes_under_a_runn
     tokens = release.wait(lambda: (tokens := log()) and tokens[-1] > lease["token"] and tokens, "a write under a new lease")
     assert tokens[: len(saved)] == saved and tokens == sorted(tokens), f"the log was {saved}, and is {tokens}"
     assert_fails(attempt(*write, "--output=json"), "WRONG_CLUSTER")
-    assert_fails(attempt(*write[:-1]), "proof")
+    assert attempt(*write[:-1]).returncode == STALE_TOKEN
     assert late_writer.poll() is None and not release.attempt("data", "get", "jobs/paused", "key").stdout, "a late write was accepted"

@@ -337,21 +337,21 @@ tests:
               summary: 45% of claims_max is in use on node. One client gets at most 50%.
               runbook: docs/alerts.md#nearlimit
 
-  - name: StoreNeedsPrune fires in place of NearLimit for the marks of a store
+  - name: StoreManyResources fires in place of NearLimit for the marks of a store
     interval: 1m
     input_series:
       - {series: 'leasehold_limit_used{instance="host-1", limit="resources_max"}', values: 40x11 45x11}
       - {series: 'leasehold_limit_max{instance="host-1", limit="resources_max"}', values: 100x23}
     alert_rule_test:
-      - {alertname: StoreNeedsPrune, eval_time: 11m}
+      - {alertname: StoreManyResources, eval_time: 11m}
       - {alertname: NearLimit, eval_time: 23m}
-      - alertname: StoreNeedsPrune
+      - alertname: StoreManyResources
         eval_time: 23m
         exp_alerts:
           - exp_labels: {service: leasehold, severity: ticket, instance: host-1, limit: resources_max}
             exp_annotations:
-              summary: The store host-1 uses 45% of resources_max. Run `leasehold data prune` before 50%.
-              runbook: docs/alerts.md#storeneedsprune
+              summary: The store host-1 uses 45% of resources_max. Delete unused data, or raise the limit before 50%.
+              runbook: docs/alerts.md#storemanyresources
 
   - name: CertificateEnds fires in the last fifth, and names the end
     interval: 1m

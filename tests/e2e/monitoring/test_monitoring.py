@@ -42,8 +42,9 @@ class MonitoredCluster(Cluster):
         run(LEASEHOLD, "certs", self.certs, "--host", "127.0.0.1")
         self.ca = self.certs / "ca.pem"
         self.nodes = [self.start_node(f"node-{number}") for number in (1, 2, 3)]
-        self.stores = [self.start_daemon("store", "store", PREFIXES, "http")]
-        self.endpoints, self.store = [node.address for node in self.nodes], self.stores[0].address
+        self.endpoints, self.store = [node.address for node in self.nodes], None
+        self.stores = [self.start_daemon("store", "store", PREFIXES, "http", **self.environment())]
+        self.store = self.stores[0].address
         self.run("cluster", "--timeout", "5m", "init", "--skip-wait", *self.endpoints)
         wait_for(lambda: self.attempt("status").returncode == 0, "a cluster that serves", *self.processes)
 
@@ -58,12 +59,12 @@ class MonitoredCluster(Cluster):
         settings = f'cluster_name = "test"\nname = "{name}"\npeer_listen = "127.0.0.1:{free_port()}"\n{PREFIXES}{NODE_SETTINGS}'
         return self.start_daemon(name, "server", settings + self.tls_section("peer_tls", "peer", "peer-ca"), "https")
 
-    def start_daemon(self, name, subcommand, settings, scheme):
+    def start_daemon(self, name, subcommand, settings, scheme, **variables):
         target = f"127.0.0.1:{free_port()}"
         http = f'[metrics]\nlisten = "{target}"\ntls = {json.dumps(scheme == "https")}\n'
         daemon = Daemon(self.directory, name, subcommand, settings + self.tls_section("tls", "server", "ca") + http)
         daemon.target, daemon.url = target, f"{scheme}://{target}"
-        return daemon.start(LEASEHOLD)
+        return daemon.start(LEASEHOLD, **variables)
 
     def generate_traffic(self):
         """Causes a wait, an expiry, a late write, a renewal, releases, and a refusal at the limit of claims."""

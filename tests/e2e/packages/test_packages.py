@@ -22,6 +22,7 @@ WITH_RUST_LIBRARIES["leasehold_client-*.whl"] = "clients/python"
 WITHOUT_LIBRARIES = ["leasehold-[0-9]*.tgz", "leasehold_client-*.tar.gz", "leasehold-client-*[0-9].jar", "leasehold-client-*.tgz", "leasehold-go-*"]
 UNITS = "leasehold-server leasehold-store"
 TIMER = "leasehold-backup.timer"
+CONNECT_STORE = "echo LEASEHOLD_ENDPOINTS=127.0.0.1:7100 >> /etc/leasehold/store.env"
 USAGE, UNAVAILABLE, STALE_TOKEN, HELD, NOT_ALLOWED = 2, 69, 73, 75, 77
 
 
@@ -125,6 +126,7 @@ class GuideRunner:
     operator's machine, before each named machine. HTML comments in the guides stand for steps without a command:
 
         lost: NAMES        destroys these machines with their disks
+        reverted: NAME     starts this store on an old copy of its data, and waits until it is unbound
         installed: NAMES   repeats the first block of lease-1 or store-9 on these machines
         copied: FILES      copies files from the operator's machine to the machines of the next block
         retried: REASON    retries the next block until it succeeds
@@ -152,6 +154,8 @@ class GuideRunner:
                 self.tokens_before_losses.append(next_token(self.operator))
                 for name in text.split():
                     self.network.lose(name)
+            elif kind == "reverted":
+                self.revert(self.machine(text))
             elif kind == "installed":
                 first = "store-9" if text == "store-9" else "lease-1"
                 self.run(text.split(), first, *self.installations[first])
@@ -169,6 +173,13 @@ class GuideRunner:
                 self.run(names, names[0], commands, copied, before)
                 copied, retried = "", False
         assert self.steps or not until, f"the guide has no step with {until!r}"
+
+    def revert(self, store):
+        while_stopped = lambda commands: store.run(f"systemctl stop leasehold-store; {commands}; systemctl start leasehold-store")
+        while_stopped("cp -a /var/lib/private/leasehold-store snapshot")
+        self.operator.run("leasehold lock kept --wait 1m -- leasehold data put kept value forgotten")
+        while_stopped("cp -a snapshot/. /var/lib/private/leasehold-store")
+        wait_for(lambda: "UNBOUND" in self.operator.attempt("leasehold status --output json").stdout, "an unbound store", pause=0.5)
 
     def run(self, names, first, commands, copied, before=""):
         commands = commands.replace("--grace-period 2m", "--grace-period 11s").replace("leasehold-7f3c9a12e04b55d1", self.cluster)
@@ -219,17 +230,16 @@ def check_the_backup_unit(machine):
     def kinds():
         return [name.split("-")[0] for name in machine.run("ls /var/lib/leasehold-backup/").split()]
 
-    for changes, status, backups, prunes in [
-        ("LEASEHOLD_STORE=\nPRUNE=", 0, ["cluster"], False),
-        ("BACK_UP_STORE=no", 0, ["cluster"], True),
-        ("LEASEHOLD_ENDPOINTS=:\nPRUNE=", 1, ["store"], False),
-        ('PRUNE="not#allowed jobs/"', 1, ["cluster", "store"], True),
+    for changes, status, backups in [
+        ("LEASEHOLD_STORE=", 0, ["cluster"]),
+        ("BACK_UP_STORE=no", 0, ["cluster"]),
+        ("LEASEHOLD_ENDPOINTS=:", 1, ["store"]),
+        ("", 0, ["cluster", "store"]),
     ]:
         settings.write_text(f"{original}{changes}\n")
-        machine.run("rm /var/lib/leasehold-backup/*; systemctl reset-failed; leasehold lock jobs/done -- leasehold data delete jobs/done key")
+        machine.run("rm /var/lib/leasehold-backup/*; systemctl reset-failed")
         exits_with(machine, status, "systemctl start leasehold-backup")
-        pruned = json.loads(machine.run("leasehold data prune jobs/ --output json"))["deleted"] == 0
-        assert (kinds(), pruned) == (backups, prunes), f"with {changes!r}, the backups are {kinds()}, and pruned is {pruned}"
+        assert kinds() == backups, f"with {changes!r}, the backups are {kinds()}"
 
     settings.write_text(f"{original}KEEP=1\n")
     # The old timestamp file tells the timer that it has missed a run.
@@ -283,17 +293,16 @@ def check_the_security_guide(guide, old_tokens, token):
     guide.steps, guide.blocks_run = list(read_document("security.md")), 0
     guide.follow()
     assert guide.blocks_run > 2
-    # The application has no rule for this resource, and the store requires a proof with each token.
-    exits_with(operator, NOT_ALLOWED, "leasehold acquire a --cert certs/reports.pem --key certs/reports.key")
-    assert "proof" in exits_with(operator, NOT_ALLOWED, f"leasehold data put a b c --token {token}")
-    # Without proofs, only the store's floor refuses the old tokens.
-    edit_configs("s/^(access|grant_keys) /#&/")
-    for old in old_tokens:
-        exits_with(operator, STALE_TOKEN, f"{write} {old}")
-    operator.run(f"{write} {token}")
-    # A running cluster can enable access rules and grant keys.
-    edit_configs(r"s/^#(access|grant_keys) /\1 /")
-    exits_with(operator, NOT_ALLOWED, f"{write} {token}")
+    # The application has no rule for this resource.
+    stranger = "leasehold acquire a --cert certs/reports.pem --key certs/reports.key"
+    exits_with(operator, NOT_ALLOWED, stranger)
+    for refused in *old_tokens, token, 1 << 62:
+        exits_with(operator, STALE_TOKEN, f"{write} {refused}")
+    # A running cluster can disable and enable access rules.
+    edit_configs("s/^access /#&/")
+    operator.run(stranger.replace("acquire a", "acquire b"))
+    edit_configs("s/^#access /access /")
+    exits_with(operator, NOT_ALLOWED, stranger)
     operator.run("leasehold lock a -- leasehold data put a b c")
 
 
@@ -302,7 +311,7 @@ def test_a_restored_cluster_waits_for_leases_that_are_missing_from_the_backup(ma
     machine.receive(release_file("*.deb"))
     machine.run("apt install -y ./leasehold_*.deb; export LEASEHOLD_ENDPOINTS=127.0.0.1:7100")
     install_keys(machine)
-    machine.run("systemctl start leasehold-server; leasehold cluster init --single 127.0.0.1:7100")
+    machine.run("systemctl start leasehold-server; leasehold cluster init --skip-wait --single 127.0.0.1:7100")
     machine.run("leasehold acquire known --ttl 10s --holder ann; leasehold cluster backup cluster.backup; leasehold acquire unknown --ttl 1h")
     tokens = [next_token(machine)]
     wipe = "systemctl stop leasehold-server; find /var/lib/leasehold/ -mindepth 1 -delete; systemctl reset-failed; systemctl start leasehold-server"
@@ -328,8 +337,23 @@ def install_keys(machine):
     machine.run(block("operating.md", "leasehold certs certs --host").replace("--client", "--host named --client", 1))
     machine.run(
         "install -m 640 -g leasehold certs/* /etc/leasehold/\n"
+        f"{CONNECT_STORE}\n"
         "export LEASEHOLD_CA=certs/ca.pem LEASEHOLD_CERT=certs/operator.pem LEASEHOLD_KEY=certs/operator.key"
     )
+
+
+def check_refused_upgrades(machine, upgrade):
+    """The package must not replace the binary if a unit could not start with the new one."""
+    for name, edit, words in [
+        ("leasehold.toml", '1i grant_keys = "grant.keys"', "leasehold.toml has the key grant_keys"),
+        ("store.toml", '1i grant_keys = "grant.keys"', "store.toml has the key grant_keys"),
+        ("store.env", "/^LEASEHOLD_ENDPOINTS/d", "set LEASEHOLD_ENDPOINTS in /etc/leasehold/store.env"),
+    ]:
+        machine.run(f"sed --in-place=.good '{edit}' /etc/leasehold/{name}")
+        done = machine.attempt(upgrade)
+        assert done.returncode and words in done.stdout + done.stderr, done
+        assert not runs_a_replaced_binary(machine, "leasehold-server"), "a refused upgrade has replaced the binary"
+        machine.run(f"mv /etc/leasehold/{name}.good /etc/leasehold/{name}")
 
 
 def package_keeps_data_and_configs(machine, install, upgrade, remove, saved=""):
@@ -341,11 +365,11 @@ def package_keeps_data_and_configs(machine, install, upgrade, remove, saved=""):
     install_keys(machine)
     machine.run(
         f"systemctl enable --now {UNITS} {TIMER}\nexport LEASEHOLD_ENDPOINTS=127.0.0.1:7100 LEASEHOLD_STORE=127.0.0.1:7300\n"
-        "leasehold cluster init --single 127.0.0.1:7100"
+        "leasehold cluster init --skip-wait --single 127.0.0.1:7100"
     )
     acquire_and_write(machine)
     machine.run("echo LEASEHOLD_ENDPOINTS=127.0.0.1:7100 >> /etc/leasehold/backup.env; systemctl start leasehold-backup")
-    configs = ["/etc/leasehold/leasehold.toml", "/etc/leasehold/store.toml", "/etc/leasehold/backup.env"]
+    configs = ["/etc/leasehold/leasehold.toml", "/etc/leasehold/store.toml", "/etc/leasehold/store.env", "/etc/leasehold/backup.env"]
     machine.run(f"echo '# edited' | tee --append {' '.join(configs)}")
 
     def expect_edits(ending=""):
@@ -353,6 +377,7 @@ def package_keeps_data_and_configs(machine, install, upgrade, remove, saved=""):
             machine.run(f"grep edited {config}{ending}")
 
     before = [main_pid(machine, unit) for unit in UNITS.split()]
+    check_refused_upgrades(machine, upgrade)
     assert "systemctl restart leasehold-server" in machine.run(upgrade), "the upgrade does not say what is left to do"
     assert before == [main_pid(machine, unit) for unit in UNITS.split()], "the upgrade has stopped or restarted a unit"
     assert runs_a_replaced_binary(machine, "leasehold-server"), "the upgrade has not replaced the binary"
@@ -364,7 +389,7 @@ def package_keeps_data_and_configs(machine, install, upgrade, remove, saved=""):
     assert machine.attempt(f"systemctl is-active {TIMER}").stdout == "inactive\n", "the removal has not stopped the timer"
     machine.run(f"test ! -L /etc/systemd/system/timers.target.wants/{TIMER}; ls /var/lib/leasehold-backup/cluster-*")
     expect_edits(saved)
-    machine.run(f"{upgrade}\nsystemctl start {UNITS}")
+    machine.run(f"{upgrade}\n{CONNECT_STORE}\nsystemctl start {UNITS}")
     expect_lease_and_data(machine)
 
 
@@ -377,7 +402,7 @@ def test_the_deb_keeps_data_and_configs_and_a_purge_keeps_the_data(directory, ma
     machine = machines.boot("lease-1")
     machine.receive(release_file("*.deb"), newer_package(directory, "newer.deb"))
     package_keeps_data_and_configs(machine, "apt install -y ./leasehold_*.deb", "apt install -y ./newer.deb", "apt remove -y leasehold")
-    machine.run(f"apt purge -y leasehold\ntest ! -e /etc/leasehold/store.toml\napt install -y ./newer.deb\nsystemctl start {UNITS}")
+    machine.run(f"apt purge -y leasehold\ntest ! -e /etc/leasehold/store.toml\napt install -y ./newer.deb\n{CONNECT_STORE}\nsystemctl start {UNITS}")
     expect_lease_and_data(machine)
 
 

@@ -14,7 +14,7 @@ from testkit import LEASEHOLD, TIMEOUT, Client, Cluster, Daemon, Process, run, w
 
 # A JavaScript number would round the tokens above this one.
 TOKEN_FLOOR = 2**60
-OPERATOR, TENANT = "secret-of-the-operator", "secret-of-the-tenant"
+OPERATOR, TENANT, STORE = "secret-of-the-operator", "secret-of-the-tenant", "secret-of-the-store"
 # With the default timing, a busy machine would cause elections in the middle of a test.
 TIMING = '[timing]\nheartbeat = "200ms"\nelection_min = "1s"\nelection_max = "1500ms"\n'
 ACCESS = f"""
@@ -27,6 +27,15 @@ may = ["admin", "force", "inspect", "hold", "read", "write"]
 principals = ["bearer:billing"]
 resources = ["billing/"]
 may = ["inspect"]
+
+[[rule]]
+principals = ["bearer:store"]
+resources = [""]
+may = ["store"]
+
+[[bearer]]
+name = "store"
+sha256 = "{hashlib.sha256(STORE.encode()).hexdigest()}"
 
 [[bearer]]
 name = "oncall"
@@ -45,14 +54,16 @@ class SecureCluster(Cluster):
         (directory / "access.toml").write_text(ACCESS)
         (directory / "operator").write_text(OPERATOR)
         (directory / "tenant").write_text(TENANT)
+        (directory / "store").write_text(STORE)
         # A client sends a bearer token only over TLS.
         run(LEASEHOLD, "certs", directory, "--host", "127.0.0.1")
         self.directory = directory
         guarded = f'access = "{directory}/access.toml"\n[tls]\ncertificate = "{directory}/server.pem"\nkey = "{directory}/server.key"\n'
         self.settings = guarded + TIMING
         self.nodes = [self.new_node(f"node-{number}").start(LEASEHOLD) for number in (1, 2, 3)]
-        self.stores = [Daemon(directory, "store", "store", guarded).start(LEASEHOLD)]
+        self.stores = [Daemon(directory, "store", "store", guarded)]
         Client.__init__(self, [node.address for node in self.nodes], self.stores[0].address)
+        self.stores[0].start(LEASEHOLD, **self.environment() | {"LEASEHOLD_BEARER_FILE": f"{directory}/store"})
         above = ["--above", token_floor] if token_floor else []
         self.run("cluster", "--timeout", f"{TIMEOUT}s", "init", "--skip-wait", *above, *self.endpoints)
         wait_for(lambda: self.attempt("status").returncode == 0, "a cluster that serves", *self.processes)
