@@ -95,55 +95,65 @@ async fn acquire_returns_a_full_ttl_after_waiting() {
 #[tokio::test]
 async fn the_data_commands_are_fenced() {
     let cluster = Cluster::start(1).await;
-    let run = async |arguments: &[&str]| cluster.cli(arguments).await;
-    let put = async |token: &str, value: &str| {
-        run(&["data", "put", "r", "k", value, "--token", token]).await
-    };
-    assert_eq!(code(&put("2", "new").await), 0);
-    let stale = put("1", "stale").await;
-    assert_eq!(code(&stale), 73, "a stale write: {stale:?}");
-    assert!(!stale.stderr.is_empty());
-    assert_eq!(text(&run(&["data", "get", "r", "k"]).await), "new", "it changed nothing");
-    assert!(text(&run(&["data", "list", "r"]).await).contains('k'));
-    assert_eq!(code(&run(&["data", "fence", "r", "--token", "5"]).await), 0);
-    assert_eq!(code(&put("4", "stale").await), 73, "fenced off");
-    assert_eq!(code(&run(&["data", "delete", "r", "k", "--token", "4"]).await), 73);
-    assert_eq!(code(&run(&["data", "delete", "r", "k", "--token", "5"]).await), 0);
-    assert_ne!(code(&run(&["data", "get", "r", "k"]).await), 0, "there is nothing to print");
-
     let data = async |line: &str| {
-        run(&Vec::from_iter(["data", "--timeout=1m"].into_iter().chain(line.split(' ')))).await
+        let arguments = ["data", "--timeout=1m"].into_iter().chain(line.split(' '));
+        cluster.cli(&Vec::from_iter(arguments)).await
     };
-    for (line, expected) in [
-        ("put r k a --token 5 --if-version 0", 0),
-        ("put r k b --token 5 --if-version 0", 1),
-        ("append r k c --token 5 --if-version 0", 1),
-        ("delete r k --token 5 --if-version 0", 1),
-        ("get r k --token 6", 0),
-        ("append r k d --token 5", 73),
-        ("list r --token 7", 0),
-        ("append r k e --token 6", 73),
-        ("append r k f --token 7", 0),
-        ("append r log x --token 7 --sequence 1", 0),
-        ("append r log x --token 7 --sequence 1", 0),
-        ("get r k --token 6 --default none", 73),
-        ("list r --token 6", 73),
-    ] {
-        assert_eq!(code(&data(line).await), expected, "{line}");
+    // Each group of commands has a new lease. The store has accepted the old token before, so only
+    // the high-water mark refuses it.
+    let groups: [&[(&str, i32)]; 5] = [
+        &[("put r k old --token NEW", 0)],
+        &[("put r k new --token NEW", 0), ("put r k stale --token OLD", 73)],
+        &[
+            ("fence r --token NEW", 0),
+            ("put r k stale --token OLD", 73),
+            ("delete r k --token OLD", 73),
+            ("delete r k --token NEW", 0),
+            ("get r k", 1),
+            ("put r k a --token NEW --if-version 0", 0),
+            ("put r k b --token NEW --if-version 0", 1),
+            ("append r k c --token NEW --if-version 0", 1),
+            ("delete r k --token NEW --if-version 0", 1),
+        ],
+        &[("get r k --token NEW", 0), ("append r k d --token OLD", 73)],
+        &[
+            ("list r --token NEW", 0),
+            ("append r k e --token OLD", 73),
+            ("append r k f --token NEW", 0),
+            ("append r log x --token NEW --sequence 1", 0),
+            ("append r log x --token NEW --sequence 1", 0),
+            ("get r k --token OLD --default none", 73),
+            ("list r --token OLD", 73),
+        ],
+    ];
+    let mut new = String::new();
+    for group in groups {
+        let old = std::mem::replace(&mut new, cluster.take_over("r").await.token.to_string());
+        for &(line, expected) in group {
+            let before = data("list r --output json").await.stdout;
+            let output = data(&line.replace("OLD", &old).replace("NEW", &new)).await;
+            assert_eq!(code(&output), expected, "{line}: {output:?}");
+            if expected != 0 {
+                assert!(!output.stderr.is_empty(), "{line}");
+                assert_eq!(data("list r --output json").await.stdout, before, "{line}");
+            }
+        }
     }
     assert_eq!(text(&data("get r k --default none").await), "af");
     assert_eq!(text(&data("get r absent --default none").await), "none");
     assert_eq!(text(&data("list r l").await), "log");
     assert_eq!(text(&data("list r").await), "k\nlog");
     let entry = json(&data("get r log --output json").await);
-    assert_eq!(fields(&entry, "value token"), "x 7");
-    let swap = |version| format!("put r log y --token 8 --output json --if-version {version}");
+    assert_eq!(fields(&entry, "value token"), format!("x {new}"));
+    let token = cluster.take_over("r").await.token.to_string();
+    let swap =
+        |version| format!("put r log y --token {token} --output json --if-version {version}");
     let written = json(&data(&swap(&entry["version"])).await);
     assert_eq!(code(&data(&swap(&entry["version"])).await), 1);
     assert_eq!(code(&data(&swap(&written["revision"])).await), 0);
     let script = r"for verb in put append; do
-        printf '\377\n' | leasehold data $verb r bytes - --token 8 --timeout 1m; done";
-    assert!(cluster.program("sh").args(["-ec", script]).status().unwrap().success());
+        printf '\377\n' | leasehold data $verb r bytes - --token $0 --timeout 1m; done";
+    assert!(cluster.program("sh").args(["-ec", script, &token]).status().unwrap().success());
     assert_eq!(data("get r bytes").await.stdout, b"\xff\n\xff\n");
     assert_eq!(fields(&json(&data("get r bytes --output json").await), "value"), "[255,10,255,10]");
     let mut unread = cluster.command(&["data", "get", "r", "k", "--timeout=1m"]);

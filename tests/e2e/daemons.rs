@@ -8,6 +8,7 @@ use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+use leasehold_testkit::free_address;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::harness::{TIMEOUT, binary, free_ports, launch, wait_for};
@@ -41,6 +42,8 @@ impl Process {
         let log = directory.join("log");
         let mut command = Command::new(launch());
         command.arg("default-signals").current_dir(directory).stdin(Stdio::null());
+        // The stores of these tests are unbound, so they need no running cluster.
+        command.env("LEASEHOLD_ENDPOINTS", free_address().to_string());
         command.stdout(Stdio::null()).stderr(fs::File::create(&log).unwrap());
         Self { child: prepare(&mut command).spawn().unwrap(), log }
     }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use crate::harness::timing::{
     LONG_TTL as TTL, eventually, stable_cluster, status, wait_for_status,
 };
-use crate::harness::wire::{self, acquire, acquire_waiting, read, reason, write};
+use crate::harness::wire::{self, acquire, acquire_waiting, read, reason, write_under};
 use crate::harness::{Cluster, Options, TIMEOUT};
 use leasehold_api::pb::lease::v1 as pb;
 
@@ -272,10 +272,12 @@ async fn sigterm_transfers_leadership_and_exits_cleanly() {
 async fn a_paused_store_refuses_a_stale_write_when_it_resumes() {
     let cluster = Cluster::start(1).await;
     let mut store = cluster.store_client();
-    store.write(write("r", 2, 1, "k", "new")).await.unwrap();
+    let old = cluster.take_over("r").await;
+    store.write(write_under(&old, 1, "k", "old")).await.unwrap();
+    store.write(write_under(&cluster.take_over("r").await, 1, "k", "new")).await.unwrap();
     cluster.pause_store();
     let mut late = cluster.store_client();
-    let waiting = tokio::spawn(async move { late.write(write("r", 1, 1, "k", "late")).await });
+    let waiting = tokio::spawn(async move { late.write(write_under(&old, 2, "k", "late")).await });
     assert!(wire::store_status(cluster.store_address()).await.is_none(), "it is stopped");
     cluster.resume_store();
     let refused = waiting.await.unwrap().unwrap_err();

@@ -258,8 +258,9 @@ async fn a_follower_returns_the_same_leases_and_errors_over_http_as_over_grpc() 
     let value = BASE64_STANDARD.encode(vec![b','; 1 << 20]);
     let put = json!([{ "put": { "key": "k", "value": value } }]);
     let write = |token| json!({ "resource": "a", "token": token, "mutations": put });
-    assert_eq!(store.call(&format!("{STORE}/Write"), write("7")).await.0, 200);
-    assert_eq!(store.call(&format!("{STORE}/Write"), write("6")).await.1["reason"], "STALE_TOKEN");
+    let (path, token) = (format!("{STORE}/Write"), granted["lease"]["token"].clone());
+    assert_eq!(store.call(&path, write(token)).await.0, 200);
+    assert_eq!(store.call(&path, write(json!("6"))).await.1["reason"], "STALE_TOKEN");
     let read = store.call(&format!("{STORE}/Get"), json!({ "resource": "a", "key": "k" })).await;
     assert!(read.1["entry"]["value"] == value);
 }

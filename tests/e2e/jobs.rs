@@ -382,11 +382,11 @@ async fn a_revoked_program_stops_gracefully_before_its_successor_starts() {
     let revoke = |token: &str| run(&cluster, &format!("revoke r --token {token} --reason moving"));
     assert_eq!(text(&revoke(&token)).trim(), "revoked; the lease has ended");
     assert_eq!(second.line("state", 1), "saved");
-    first.line("leasehold: the lease on r was revoked by an operator", 1);
+    first.line("leasehold: the lease on r was revoked;", 1);
     assert!(first.log().contains("the command was stopped (token "), "{}", first.log());
     assert_eq!(revoke(&token).status.code(), Some(76), "the lease has ended");
     let history = text(&run(&cluster, "history r"));
-    let explanation = "revoked\n  Its holder released it. An operator revoked it: moving";
+    let explanation = "revoked\n  Its holder released it. It was revoked: moving";
     assert!(history.contains(explanation), "{history}");
 
     assert!(revoke(&second.line("token", 1)).status.success());
@@ -425,7 +425,7 @@ async fn a_revoked_lease_cannot_be_renewed_and_blocks_others_until_its_deadline(
     assert_eq!(code(&format!("revoke r --token {token} --reason paused")), Some(0));
     assert_eq!(code("acquire r"), Some(0));
     let history = text(&run(&cluster, "history r"));
-    assert!(history.contains("It ended at its deadline. An operator revoked it"), "{history}");
+    assert!(history.contains("It ended at its deadline. It was revoked"), "{history}");
 }
 
 #[tokio::test]

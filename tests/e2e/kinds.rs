@@ -11,6 +11,7 @@ use leasehold_client::types::StoreRefusal;
 use leasehold_client::{Client, ClientConfig, Error, LeaseGuard, Mutation, Observer, StoreClient};
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::harness::timing::eventually;
 use crate::harness::wire::channel;
 use crate::harness::{Cluster, TIMEOUT, is_running, lines, text, wait_for};
 
@@ -117,14 +118,14 @@ async fn a_stale_write_to_a_slot_does_not_affect_later_slot_or_exclusive_holders
     assert_eq!(reason(slot().await), "HELD");
     assert_eq!(reason(client.acquire("pool").wait(HOUR).await), "KIND_MISMATCH");
     assert!(matches!(client.acquire("pool#0").await, Err(Error::BadField(_))));
-    let token = first.token();
+    let (token, late) = (first.token(), store.with_proof(first.proof()));
     for lease in [second, first] {
         assert_eq!(store.fenced(&lease).once("", async { Ok::<_, Error>(()) }).await, Ok(Some(())));
         store.fenced(&lease).put("key", "in time").await.unwrap();
         assert_eq!(store.fenced(&lease).list("").await.unwrap().len(), 2);
         lease.release().await.unwrap();
     }
-    let late_write = || store.write_with("pool#0", token, 0, vec![Mutation::put("key", "late")]);
+    let late_write = || late.write_with("pool#0", token, 0, vec![Mutation::put("key", "late")]);
 
     let whole = client.acquire("pool").await.unwrap();
     assert_eq!(reason(slot().await), "KIND_MISMATCH");
@@ -474,9 +475,15 @@ async fn once_records_only_successful_jobs_and_requires_a_reachable_store() {
         leasehold once job -- echo again"#;
     assert_eq!(shell(&cluster, script).await, "1\nran\ntuesday\nagain");
     // The job succeeds, but the store refuses the completion record.
-    let job = "leasehold data fence late --token $((LEASEHOLD_TOKEN + 1)) && echo ran";
-    let script = format!("leasehold once late -- sh -c '{job}' || echo $?");
-    assert_eq!(shell(&cluster, &script).await, "ran\n73");
+    let [started, go] = ["started", "go"].map(|name| cluster.directory().join(name));
+    let job = format!("touch {started:?}; until [ -e {go:?} ]; do sleep 0.05; done; echo ran");
+    let script = format!("leasehold --timeout 1m once late -- sh -c '{job}' || echo $?");
+    let raise_mark = async {
+        eventually("the job", async || started.exists().then_some(())).await;
+        cluster.plant_mark("late", u64::MAX).await;
+        std::fs::write(&go, "").unwrap();
+    };
+    assert_eq!(tokio::join!(shell(&cluster, &script), raise_mark).0, "ran\n73");
     cluster.kill_store();
     assert_eq!(
         shell(&cluster, "leasehold --timeout 2s once new -- echo ran || echo $?").await,

@@ -8,6 +8,7 @@ use crate::harness::wire::acquire;
 use crate::harness::{
     Cluster, Options, binary, blocked_pipe, broken_outputs, closed_pipe, full_disk, wait_for,
 };
+use leasehold_testkit::free_address;
 use rustix::process::Signal;
 
 async fn assert_grants_across_failover(stderr: fn() -> Stdio) {
@@ -79,7 +80,7 @@ fn a_failing_daemon_exits_1_and_logs_the_reason_last() {
     let start = |stderr: Stdio| {
         let mut daemon = Command::new(binary());
         daemon.arg("store").arg("--config").arg(&config).stdin(Stdio::null()).stderr(stderr);
-        daemon.spawn().unwrap()
+        daemon.env("LEASEHOLD_ENDPOINTS", free_address().to_string()).spawn().unwrap()
     };
     let failed = start(Stdio::piped()).wait_with_output().unwrap();
     let stderr = String::from_utf8(failed.stderr).unwrap();

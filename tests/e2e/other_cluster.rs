@@ -191,6 +191,7 @@ async fn a_cluster_in_its_grace_period_is_reported_as_unavailable() {
     let mut cluster = Cluster::start(1).await;
     let node = cluster.start_new_node();
     let id = init_single_node(&cluster, node, &["--grace-period", "1h"]).await;
+    cluster.connect_store_to(cluster.address(node)).await;
     run(&cluster, &format!("--endpoints {} data adopt {id}", cluster.address(node))).await;
     for subcommand in ["status", "acquire r", "acquire r --wait 1s", "lock -E 0 r -- true"] {
         let output =

@@ -8,7 +8,7 @@ use std::process::Stdio;
 
 use leasehold_api::pb::admin::v1::ShortenGracePeriodRequest;
 use leasehold_api::pb::admin::v1::admin_service_client::AdminServiceClient;
-use leasehold_api::pb::store::v1::StatusRequest;
+use leasehold_api::pb::store::v1::{StatusRequest, WriteRequest};
 use leasehold_api::{duration_from_ms, ms_from_duration};
 use leasehold_net::CLUSTER_ID_HEADER;
 use serde_json::{Value, json};
@@ -58,6 +58,7 @@ async fn a_restore_keeps_settings_tokens_and_floors_even_if_tokens_are_ahead_of_
     let options = Options { node_config: SETTINGS.to_owned(), ..Options::default() };
     let mut cluster = Cluster::start_with(1, options).await;
     cluster.start_new_node();
+    cluster.connect_store_to(cluster.address(NODE)).await;
     let nodes = format!("--single {}", cluster.address(NODE));
     run(&cluster, 0, &format!("cluster init --skip-wait {nodes} --above {}", 1_u64 << 52));
     let lost = status(&cluster, NODE).await.cluster_id;
@@ -111,7 +112,7 @@ async fn a_restore_keeps_settings_tokens_and_floors_even_if_tokens_are_ahead_of_
     // A store with marks accepts all tokens of the new cluster. But `adopt` fails if the store has
     // already seen the cluster's next token.
     let new = status(&cluster, NODE).await.cluster_id;
-    run(&cluster, 0, &format!("data fence forged --token {}", last + 1));
+    cluster.plant_mark("forged", last + 1).await;
     run(&cluster, 2, &format!("data adopt {new}"));
     assert_store(&cluster, first + 1, &lost).await;
     acquire(&cluster, "second --ttl 1h");
@@ -120,15 +121,15 @@ async fn a_restore_keeps_settings_tokens_and_floors_even_if_tokens_are_ahead_of_
 
     // Each `reset-mark` acquires one lease, and sets the mark to that lease's token.
     for token in [last + 2, last + 3] {
-        run(&cluster, 0, &format!("data fence pool#1 --token {} --sequence 7", last + 99));
+        let fence = wire::write("pool#1", last + 99, 7, "", "");
+        cluster.plant_writes([WriteRequest { mutations: vec![], ..fence }]).await;
         assert_eq!(run(&cluster, 0, "data reset-mark pool#1")["token"], token);
-        run(&cluster, 73, &format!("data fence pool#1 --token {}", token - 1));
-        run(&cluster, 0, &format!("data fence pool#1 --token {token}"));
+        assert_eq!(cluster.mark_of("pool#1").await, token);
     }
 
     // A restore needs an empty store, and a cluster that has issued all tokens of the backup.
     run(&cluster, 1, "data restore store.backup");
-    run(&cluster, 0, &format!("data put forged key kept --token {}", u64::MAX));
+    cluster.plant_writes([wire::write("forged", u64::MAX, 0, "key", "kept")]).await;
     run(&cluster, 0, "data backup forged.backup");
     for (line, resource, token) in
         [("store.backup", "long", long), ("forged.backup --mistyped", "forged", last + 3)]

@@ -10,6 +10,7 @@ mod permissions;
 mod proofs;
 mod tenants;
 mod tls;
+mod witness;
 
 use std::path::Path;
 use std::process::{Command, Output};

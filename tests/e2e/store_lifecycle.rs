@@ -3,11 +3,11 @@
 
 use std::fs;
 
-use futures_util::{StreamExt, stream};
 use leasehold_api::pb::store::v1::StatusRequest;
+use leasehold_testkit::free_address;
 
 use crate::harness::timing::{eventually, wait_for_status};
-use crate::harness::wire::{retry_until_definite, store_status, write};
+use crate::harness::wire::{store_status, write};
 use crate::harness::{Cluster, Options, wait_for};
 
 /// Runs a command that must exit with this code. Returns all that it has printed.
@@ -21,6 +21,11 @@ async fn run(cluster: &Cluster, code: i32, line: &str) -> String {
 async fn acquire(cluster: &Cluster, line: &str) -> u64 {
     let printed = run(cluster, 0, &format!("acquire {line} --ttl 1h")).await;
     printed.lines().next().unwrap().parse().unwrap()
+}
+
+/// Cuts the store off from its cluster, so that it cannot prune by itself.
+async fn isolate_store(cluster: &Cluster) {
+    cluster.connect_store_to(&free_address().to_string()).await;
 }
 
 async fn wipe_store(cluster: &mut Cluster) {
@@ -37,6 +42,7 @@ async fn status_fails_for_an_unbound_store_and_for_a_cluster_whose_disk_was_roll
     // as a violation.
     let node = cluster.start_new_node();
     let at = format!("--endpoints {}", cluster.address(node));
+    cluster.store().set_variable("LEASEHOLD_ENDPOINTS", cluster.address(node));
     wipe_store(&mut cluster).await;
     run(&cluster, 0, &format!("health {}", cluster.store_address())).await;
     for line in ["data get job key", "once other -- true", "data prune job", "status"] {
@@ -44,7 +50,7 @@ async fn status_fails_for_an_unbound_store_and_for_a_cluster_whose_disk_was_roll
         assert!(run(&cluster, 69, &line).await.contains("mount its volume"), "{line}");
     }
     // A dead store makes `init` fail, but only after it has bound the other store.
-    let stores = format!("--store 127.0.0.1:9,{}", cluster.store_address());
+    let stores = format!("--store {},{}", free_address(), cluster.store_address());
     // The tokens are ahead of the clock, so that a new leader skips none.
     let nodes = format!("--single {} --above {}", cluster.address(node), 1_u64 << 52);
     let init = format!("{at} {stores} --timeout 3s cluster init --skip-wait {nodes}");
@@ -94,11 +100,13 @@ async fn prune_frees_resource_capacity_without_fencing_out_current_holders() {
     let options = Options { store_config: "resources_max = 10".into(), ..Options::default() };
     let cluster = Cluster::start_with(1, options).await;
     let fence = |resource: &str, token| format!("data fence {resource} --token {token}");
-    let order = |number| format!("lock order/{number} -- leasehold data fence order/{number}");
     let leader = acquire(&cluster, "leader").await;
     run(&cluster, 0, &fence("leader", leader)).await;
-    for number in 1..=4 {
-        run(&cluster, 0, &order(number)).await;
+    let mut orders = Vec::new();
+    for order in ["order/1", "order/2", "order/3", "order/4"] {
+        let token = acquire(&cluster, order).await;
+        run(&cluster, 0, &fence(order, token)).await;
+        orders.push((order, token));
     }
     let slot = acquire(&cluster, "order/pool --slots 2 --holder ann").await;
     assert!(run(&cluster, 1, &fence("order/pool#0", slot)).await.contains("data prune"));
@@ -107,12 +115,18 @@ async fn prune_frees_resource_capacity_without_fencing_out_current_holders() {
         acquire(&cluster, younger).await;
     }
 
+    isolate_store(&cluster).await;
+    for (order, token) in orders {
+        run(&cluster, 0, &format!("release {order} --token {token}")).await;
+    }
     run(&cluster, 2, "data prune order/pool#").await;
     let pruned = run(&cluster, 0, "data prune order/").await;
     let floor = format!("is {slot}, limited by the lease of \"ann\" on order/pool");
     assert!(pruned.starts_with("4 marks deleted") && pruned.contains(&floor), "{pruned}");
     run(&cluster, 73, &fence("order/4", slot - 1)).await;
-    for line in [fence("order/pool#0", slot), fence("leader", leader), order(5), "status".into()] {
+    cluster.connect_store_to(&cluster.endpoints()).await;
+    let order = "lock order/5 -- leasehold data fence order/5".to_owned();
+    for line in [fence("order/pool#0", slot), fence("leader", leader), order, "status".into()] {
         run(&cluster, 0, &line).await;
     }
 }
@@ -120,16 +134,17 @@ async fn prune_frees_resource_capacity_without_fencing_out_current_holders() {
 #[tokio::test(flavor = "multi_thread")]
 async fn prune_deletes_and_counts_the_marks_of_every_page() {
     let cluster = &Cluster::start(1).await;
-    let (token, store) = (acquire(cluster, "job").await, &cluster.store_client());
+    let token = acquire(cluster, "job").await;
+    isolate_store(cluster).await;
     // A page has 1,000 marks. Every 100th resource has data, so its mark is kept.
-    let writes = stream::iter(0..1_100).for_each_concurrent(50, |number| async move {
+    let writes = (0..1_100).map(|number| {
         let mut request = write(&format!("order/{number:04}"), token, 1, "key", "value");
         if number % 100 != 0 {
             request.mutations.clear();
         }
-        retry_until_definite(async || store.clone().write(request.clone()).await).await.unwrap();
+        request
     });
-    writes.await;
+    cluster.plant_writes(writes).await;
     let pruned = run(cluster, 0, "data prune order/").await;
     assert!(pruned.starts_with("1089 marks deleted, 11 kept"), "{pruned}");
 }
@@ -146,17 +161,16 @@ async fn reset_mark_fails_if_the_floor_still_refuses_the_newest_token() {
 async fn reset_mark_fails_if_the_mark_changes_while_it_acquires_the_lease() {
     let cluster = Cluster::start(1).await;
     let token = acquire(&cluster, "job").await;
-    let fence = |ahead| format!("data fence job --token {}", token + ahead);
-    run(&cluster, 0, &fence(100)).await;
+    cluster.plant_mark("job", token + 100).await;
     let raise_mark = async {
         wait_for_status(&cluster, 0, |status| status.claims == 2).await;
-        run(&cluster, 0, &fence(200)).await;
+        cluster.plant_mark("job", token + 200).await;
         run(&cluster, 0, &format!("release job --token {token}")).await;
     };
     let reset = cluster.cli(&["data", "reset-mark", "job", "--timeout=2m", "--output=json"]);
     let (reset, ()) = tokio::join!(reset, raise_mark);
     assert!(String::from_utf8_lossy(&reset.stderr).contains("MARK_CHANGED"), "{reset:?}");
-    run(&cluster, 73, &fence(199)).await;
+    assert_eq!(cluster.mark_of("job").await, token + 200);
 }
 
 #[tokio::test]

@@ -4,6 +4,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
 use std::process::{Command, Output, Stdio};
 
+use leasehold_testkit::free_address;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::harness::timing::write_script;
@@ -315,7 +316,14 @@ fn check_accepts_a_valid_config_without_binding_ports() {
         let config = directory.path().join(format!("{subcommand}.toml"));
         std::fs::write(&config, text).unwrap();
         // Only root may bind port 1. For other users, this test fails if `--check` binds the ports.
-        let output = leasehold(&[subcommand, "--config", config.to_str().unwrap(), "--check"]);
+        let check = [subcommand, "--config", config.to_str().unwrap(), "--check"];
+        let mut output = leasehold(&check);
+        if subcommand == "store" {
+            assert_eq!(code(&output), Some(78), "{output:?}");
+            assert!(stderr(&output).contains("LEASEHOLD_ENDPOINTS"), "{output:?}");
+            output =
+                leasehold(&[&check[..], &["--endpoints", &free_address().to_string()]].concat());
+        }
         assert_eq!(code(&output), Some(0), "{output:?}");
         assert!(!data.exists(), "{subcommand} --check created the directory");
     }
@@ -323,11 +331,14 @@ fn check_accepts_a_valid_config_without_binding_ports() {
 
 #[test]
 fn a_daemon_prints_its_effective_config_without_a_config_file() {
+    let (files, endpoint) = (SecurityFiles::new(), free_address().to_string());
     let check = |subcommand, variables: &str| {
         let variables = variables.split_whitespace().filter_map(|it| it.split_once('='));
-        Command::new(binary()).args([subcommand, "--check"]).envs(variables).output().unwrap()
+        let mut command = Command::new(binary());
+        command.current_dir(files.path("certs")).env("LEASEHOLD_ENDPOINTS", &endpoint);
+        command.args([subcommand, "--check"]).envs(variables).output().unwrap()
     };
-    // The daemons must ignore the variables that Kubernetes sets (second line) and those for
+    // The daemons must accept the variables that Kubernetes sets (second line) and those for
     // clients (third line).
     let both = "LEASEHOLD__DATA_DIR=/no/data LEASEHOLD__LOG__FORMAT=json \
                 LEASEHOLD_PORT=tcp://a:1 LEASEHOLD_CLUSTER_SERVICE_HOST=a LEASEHOLD_HTTP_PORT=a \
@@ -351,7 +362,7 @@ fn a_daemon_prints_its_effective_config_without_a_config_file() {
         }
         let near_misses = "LEASEHOLD__DATADIR LEASEHOLD_DATADIR LEASEHOLD_DATA_DIR \
                            LEASEHOLD_ACCESS LEASEHOLD_ACCESS_FILE LEASEHOLD_TLS_CA \
-                           LEASEHOLD_GRANT_KEY LEASEHOLD_STORE_FLOOR LEASEHOLD_CONFIG \
+                           LEASEHOLD_STORE_FLOOR LEASEHOLD_CONFIG \
                            LEASEHOLD_CACERT LEASEHOLD_TLSCA LEASEHOLD_ACCESSFILE LEASEHOLD.TLS.CA \
                            LEASEHOLD_STORE_DATA_DIR LEASEHOLD-ACCESS leasehold__access";
         let near_misses =
@@ -379,6 +390,7 @@ fn a_bad_config_exits_78_and_reports_the_key() {
                     [&[subcommand, "--config", config.to_str().unwrap()], check].concat();
                 let output = leasehold(&arguments);
                 assert_eq!(code(&output), Some(78), "{subcommand} {text}: {output:?}");
+                assert!(!stderr(&output).contains("LEASEHOLD_ENDPOINTS"), "{output:?}");
             }
         }
         std::fs::write(&config, "no_such_key = 1\n").unwrap();

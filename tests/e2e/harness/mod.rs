@@ -4,6 +4,7 @@
 //! processes and checks its events: see [`watcher`].
 #![allow(unreachable_pub, reason = "one test program of several files")]
 
+mod store;
 pub mod timing;
 mod watcher;
 pub mod wire;

@@ -121,6 +121,12 @@ pub fn write(
     }
 }
 
+/// As [`write`], with the token and the proof of a lease.
+pub fn write_under(lease: &Lease, sequence: u64, key: &str, value: &str) -> store::WriteRequest {
+    let request = write(&lease.resource, lease.token, sequence, key, value);
+    store::WriteRequest { proof: lease.proof.clone(), ..request }
+}
+
 pub fn read(resource: &str, key: &str) -> store::GetRequest {
     store::GetRequest { resource: resource.into(), key: key.into(), ..Default::default() }
 }

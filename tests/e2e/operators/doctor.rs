@@ -108,12 +108,10 @@ async fn doctor_finds_faults_in_files_limits_and_processes() {
     sign(&files, "old", "elsewhere", next_year);
     sign(&files, "bob", "bob.example", next_year);
     files.cli(&cluster, "bob", &["status"]).await;
-    files.write("other.keys", &"b2".repeat(32));
     let rules = std::fs::read_to_string(files.path("access.toml")).unwrap();
     files.write("other.toml", &rules.replace("cn:bob", "cn:carol"));
     cluster.configure(0, |config| {
-        let config =
-            config.replace("certs/server.", "certs/old.").replace("grant.keys", "other.keys");
+        let config = config.replace("certs/server.", "certs/old.");
         config.replace("access.toml", "other.toml") + "[timing]\nelection_max = '400ms'"
     });
     cluster.kill(0);
@@ -138,8 +136,6 @@ async fn doctor_finds_faults_in_files_limits_and_processes() {
         "the certificate of the client dns:bob.example expires at",
         "the values of [timing] differ",
         "the access files differ",
-        "the grant keys differ",
-        "cannot verify the grants of node-1",
         "node-2 still uses the old",
         "warning (PAUSES) node-3",
         "uses 2 of 4 (claims_max)",

@@ -77,6 +77,22 @@ async fn the_history_shows_holders_end_reasons_and_refused_writes() {
     assert!(held.as_secs() >= 1, "events that are printed together have their own times");
 }
 
+#[tokio::test]
+async fn the_history_does_not_call_an_ended_or_mistyped_token_older_than_the_mark() {
+    let cluster = stable_cluster(1).await;
+    run_ok(&cluster, "lock job -- leasehold data fence job --timeout=1m").await;
+    let ended = cluster.take_over("job").await.token;
+    let mistyped = cluster.take_over("job").await.token * 10;
+    for line in [format!("fence job --token {ended}"), format!("list job --token {mistyped}")] {
+        assert_eq!(run(&cluster, &format!("--timeout=1m data {line}")).await.0, 73);
+    }
+    let shown = run_ok(&cluster, "history job").await;
+    for (what, token) in [("write", ended), ("read", mistyped)] {
+        let line = format!("the store refused a {what}: token {token} did not hold the resource");
+        assert!(shown.contains(&line) && !shown.contains("older than"), "{shown}");
+    }
+}
+
 /// Two nodes cannot report the whole outage: the paused node learns late that its leader has died,
 /// and the restarted leader has no record of the outage.
 #[tokio::test]

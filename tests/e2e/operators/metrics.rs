@@ -371,9 +371,11 @@ async fn a_store_with_a_full_disk_and_a_full_log_is_ready_and_reports_both() {
     wait_for("lost lines", || (value("log_lines_lost_total") > 0.0).then_some(()));
     let disk = move_store_to_small_disk(&mut cluster).await;
     assert_eq!(value("store_writable"), 1.0);
+    let lease = cluster.take_over("r").await;
     disk.fill();
     let (mut store, large) = (cluster.store_client(), "x".repeat(1 << 20));
-    let mut keys = (1..).map(|number| wire::write("r", 1, number, &number.to_string(), &large));
+    let mut keys =
+        (1..).map(|number| wire::write_under(&lease, number, &number.to_string(), &large));
     while store.write(keys.next().unwrap()).await.is_ok() {}
     assert_eq!((value("store_writable"), value("ready")), (0.0, 1.0));
     wait_for("the full disk", || (value("disk_free_bytes") < 8e6).then_some(()));

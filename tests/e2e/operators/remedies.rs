@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::doctor::sign;
-use super::{json, run_ok};
+use super::{json, run, run_ok};
 use crate::harness::timing::{eventually, stable_cluster, wait_for_rejoin, wait_for_status};
 use crate::harness::{Cluster, Options, free_ports, text};
 use crate::security::SecurityFiles;
@@ -148,11 +148,12 @@ async fn suggested_fixes_repair_store_setting_and_limit_problems() {
     cluster.store().wipe().unwrap();
     cluster.start_store();
     shell(&cluster, remedy(&cluster, 69, "UNBOUND").await.last().unwrap()).await;
-    run_ok(&cluster, &format!("data fence r --token {}", u64::MAX / 2)).await;
+    cluster.plant_mark("r", u64::MAX / 2).await;
     repair(&cluster, 69, "STORE_AHEAD").await;
 
     cluster.configure(0, |config| config + "[cluster]\nttl_max = '1h 30m'");
-    roll_back(&mut cluster, 0).await;
+    // This token could be real, so the remedy assumes that the cluster went back.
+    cluster.plant_mark("r", wait_for_status(&cluster, 0, |_| true).await.last_token + 1).await;
     let commands = remedy(&cluster, 69, "STORE_AHEAD").await;
     shell(&cluster, &commands[0]).await;
     cluster.start_wiped(0);
@@ -177,13 +178,13 @@ async fn suggested_fixes_repair_a_mistyped_floor_setting_and_the_lease_that_it_h
         remedy(cluster, 69, "STORE_AHEAD").await.remove(0)
     };
     // The same mistake is also in a mark. The floor must be corrected first.
-    run_ok(&cluster, &format!("data fence typo --token {}", u64::MAX / 2)).await;
+    cluster.plant_mark("typo", u64::MAX / 2).await;
     let lower = restart_store(&mut cluster, u64::MAX / 2).await;
     let refused = cluster.cli(&Vec::from_iter(lower.split(' ').skip(1))).await;
     assert!(format!("{refused:?}").contains("correct this setting"), "{refused:?}");
     let lower = restart_store(&mut cluster, 0).await;
-    let late = cluster.cli(&["data", "fence", "it's", "--token", token.trim()]).await;
-    assert_eq!(late.status.code(), Some(73));
+    let fence = format!("--timeout=1m data fence it's --token {token}");
+    assert_eq!(run(&cluster, &fence).await.0, 73);
     shell(&cluster, &lower).await;
     let reset = remedy(&cluster, 69, "STORE_AHEAD").await.remove(0);
     let holder = run_ok(&cluster, "acquire typo --ttl 1h").await;
@@ -191,8 +192,11 @@ async fn suggested_fixes_repair_a_mistyped_floor_setting_and_the_lease_that_it_h
     assert!(format!("{blocked:?}").contains("`leasehold revoke`"), "{blocked:?}");
     run_ok(&cluster, &format!("release typo --token {}", holder.trim())).await;
     shell(&cluster, &reset.replace("RESOURCE", "typo")).await;
-    shell(&cluster, &(remedy(&cluster, 1, "LEASE_REFUSED").await.remove(0) + " --no-wait")).await;
-    wait_until_resolved(&cluster, "LEASE_REFUSED").await;
+    wait_until_resolved(&cluster, "STORE_AHEAD").await;
+    // The lowered floor still refuses the old lease, so the store has it revoked.
+    assert_eq!(run(&cluster, &fence).await.0, 73);
+    let is_revoked = async || cluster.lease_on("it's").await.filter(|it| it.is_revoked);
+    eventually("the revocation", is_revoked).await;
     run_ok(&cluster, "lock r -- leasehold data fence r").await;
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes};
 use leasehold_access::rpcs;
 use leasehold_api::pb::admin::v1 as admin;
+use leasehold_api::pb::admin::v1::witness_service_client::WitnessServiceClient;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
 use leasehold_api::pb::lease::v1::session_request::Command;
@@ -20,19 +21,21 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::{Request, Status, Streaming};
 
-use super::{ALL_PERMISSIONS, SecurityFiles, channel};
+use super::{ALL_PERMISSIONS, STORE_RULE, SecurityFiles, channel};
 use crate::harness::timing::stable_cluster_with;
 use crate::harness::wire::{self, acquire, reason};
 use crate::harness::{Cluster, TIMEOUT};
 
-const PERMISSIONS: [&str; 8] =
-    ["hold", "inspect", "read", "write", "force", "backup", "prune", "admin"];
+const PERMISSIONS: [&str; 9] =
+    ["hold", "inspect", "read", "write", "force", "backup", "prune", "store", "admin"];
 /// Longer than the test.
 const TTL: Duration = Duration::from_secs(3_600);
 const LEASES: &str = "leasehold.lease.v1.LeaseService";
 const SESSION: &str = "leasehold.lease.v1.LeaseService/Session";
 const WATCH: &str = "leasehold.lease.v1.LeaseService/Watch";
 const STORE: &str = "leasehold.store.v1.StoreService";
+const WITNESS: &str = "leasehold.admin.v1.WitnessService";
+const ROTATE: &str = "leasehold.admin.v1.WitnessService/RotateProofKey";
 const STREAMS: [&str; 2] = [SESSION, "leasehold.store.v1.StoreService/WriteStream"];
 /// The number of every request on a stream. It can be the same, because only one request is in
 /// flight at a time.
@@ -52,9 +55,10 @@ enum Requirement {
     PrunePrefix(&'static str),
     Nothing,
     Backup,
+    Store,
     Admin,
     AnyPermission,
-    /// No rule allows the message, because its token or its proof belongs to another client.
+    /// No rule allows the message, because its token is not real, or belongs to another client.
     Impossible,
 }
 
@@ -211,6 +215,11 @@ fn table(leases: &Leases) -> Vec<Case> {
     for method in ["NodeInfo", "Init", "ChangeMembers", "Readdress", "Configure"] {
         row(operators, method, Vec::new(), Admin);
     }
+    for method in
+        ["Poll", "ListTokens", "ConfirmTokens", "ReportRefusals", "SwapCounter", "ListCounters"]
+    {
+        row(WITNESS, method, Vec::new(), Requirement::Store);
+    }
     let store_operators = "leasehold.store.v1.StoreAdminService";
     for service in [operators, store_operators] {
         row(service, "Backup", Vec::new(), Requirement::Backup);
@@ -222,6 +231,7 @@ fn table(leases: &Leases) -> Vec<Case> {
         let prune = store::PruneRequest { prefix: prefix.into(), ..Default::default() };
         row(store_operators, "Prune", prune.encode_to_vec(), Requirement::PrunePrefix(prefix));
     }
+    row(WITNESS, "RotateProofKey", Vec::new(), Admin);
     let of_both = rows.iter().filter(|row| row.method.starts_with(diagnostics));
     let to_store = Vec::from_iter(of_both.map(|row| Case { is_for_store: true, ..row.clone() }));
     [rows, to_store].concat()
@@ -257,7 +267,10 @@ fn rules() -> Vec<(&'static str, Vec<&'static str>)> {
 /// Whether a rule for all resources that lists the first permission also gives the second.
 fn includes(listed: &str, needed: &str) -> bool {
     listed == needed
-        || matches!((listed, needed), ("admin", "backup" | "prune") | ("prune", "inspect"))
+        || matches!(
+            (listed, needed),
+            ("admin", "backup" | "prune" | "store") | ("prune", "inspect")
+        )
 }
 
 impl TestClient {
@@ -278,6 +291,7 @@ impl TestClient {
             Requirement::InspectPrefix(prefix) => is_below(prefix) && self.may("inspect"),
             Requirement::PrunePrefix(prefix) => is_below(prefix) && self.may("prune"),
             Requirement::Backup => self.may("backup") && self.resources.is_empty(),
+            Requirement::Store => self.may("store") && self.resources.is_empty(),
             Requirement::HoldAny => self.may.contains(&"hold"),
             Requirement::Nothing => true,
             Requirement::Admin => self.may.contains(&"admin") && self.resources.is_empty(),
@@ -293,7 +307,12 @@ impl TestClient {
             assert_ne!(reason(&status), "", "{}: {status:?}", row.method);
             self.received.extend([status.message().as_bytes(), status.details()].concat());
         }
-        let denials = ["NOT_ALLOWED", "NOT_OWNER", "BAD_PROOF"];
+        if contains(&self.received[start..], b"CLUSTER_UNAVAILABLE") {
+            // The machine has stalled. A stream would now fail all later writes.
+            self.streams.remove(&row.method);
+            return Box::pin(self.is_denied(row)).await;
+        }
+        let denials = ["NOT_ALLOWED", "NOT_OWNER", "BAD_PROOF", "STALE_TOKEN"];
         denials.iter().any(|denial| contains(&self.received[start..], denial.as_bytes()))
     }
 
@@ -374,6 +393,7 @@ fn contains(bytes: &[u8], part: &[u8]) -> bool {
 /// Writes the access file, and waits until node and store use it.
 async fn install(files: &SecurityFiles, cluster: &Cluster, clients: &[TestClient]) {
     let mut file = format!("[[rule]]\nprincipals = [\"anonymous\", \"cn:ann\"]\n{ALL_PERMISSIONS}");
+    file += STORE_RULE;
     for TestClient { name, resources, may, .. } in clients.iter().filter(|it| !it.may.is_empty()) {
         file += &format!(
             "[[rule]]\nprincipals = [\"cn:{name}\"]\nresources = [{resources:?}]\nmay = {may:?}\n"
@@ -435,7 +455,9 @@ async fn every_request_requires_its_permission_and_no_response_leaks_a_secret() 
         received: Vec::new(),
     };
     let mut clients: Vec<TestClient> = names.into_iter().zip(rules()).map(client).collect();
-    let mut watches_ended = 0;
+    let mut witness = WitnessServiceClient::new(wire::channel(cluster.address(0)));
+    let key = witness.poll(admin::PollRequest::default()).await.unwrap().into_inner().proof_key;
+    let (mut watches_ended, mut stores) = (0, BTreeSet::new());
     for round in 0..2 {
         for (at, client) in clients.iter_mut().enumerate() {
             (client.resources, client.may) = rules().swap_remove(at ^ round);
@@ -453,7 +475,7 @@ async fn every_request_requires_its_permission_and_no_response_leaks_a_secret() 
             }
             // Only open streams could cache revoked permissions.
             let rows = table.iter().filter(|row| round == 0 || STREAMS.contains(&&*row.method));
-            for row @ Case { method, needs, .. } in rows {
+            for row @ Case { method, needs, .. } in rows.filter(|row| row.method != ROTATE) {
                 let is_denied = with_timeout(method, client.is_denied(row)).await;
                 assert_eq!(
                     !is_denied,
@@ -462,6 +484,9 @@ async fn every_request_requires_its_permission_and_no_response_leaks_a_secret() 
                 );
             }
             if round == 0 {
+                if client.is_allowed(Requirement::Store) {
+                    stores.insert(client.name.clone());
+                }
                 for (permission, text) in [("force", "cn:ann"), ("inspect", "held by")] {
                     let has_it = contains(&client.received, text.as_bytes());
                     assert!(!has_it || client.may(permission), "{who} got {text:?}");
@@ -470,6 +495,12 @@ async fn every_request_requires_its_permission_and_no_response_leaks_a_secret() 
         }
     }
     assert!(watches_ended > 0);
+    // This message comes last, because it invalidates the proofs in the others.
+    let rotate = table.iter().find(|row| row.method == ROTATE).unwrap();
+    for client in &mut clients {
+        let is_denied = with_timeout(ROTATE, client.is_denied(rotate)).await;
+        assert_eq!(!is_denied, client.is_allowed(rotate.needs), "{:?}", client.may);
+    }
     // All sessions have renewed this lease by its token, so the node notifies them when it ends.
     let request_id = leases.public.request_id.clone();
     anonymous
@@ -481,14 +512,14 @@ async fn every_request_requires_its_permission_and_no_response_leaks_a_secret() 
     }
 
     let all = [&leases.owned, &leases.shared, &leases.public, &reader];
-    let key = Bytes::from(vec![0xa1; 32]);
     for secret in
         all.iter().flat_map(|lease| [&lease.request_id, &lease.proof]).chain([&key, &waiter_id])
     {
         let digits: String = secret.iter().map(|byte| format!("{byte:02x}")).collect();
         for TestClient { name, received, .. } in &clients {
             let has_it = contains(received, secret) || contains(received, digits.as_bytes());
-            assert!(!has_it, "{name} got the secret {digits}");
+            let needs_it = *secret == key && stores.contains(name);
+            assert_eq!(has_it, needs_it, "{name} and the secret {digits}");
         }
     }
 }

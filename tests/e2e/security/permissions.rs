@@ -175,15 +175,7 @@ async fn a_token_is_public_but_a_request_id_is_a_secret_credential() {
 #[tokio::test]
 async fn an_operator_can_force_a_release_and_unblock_a_resource_after_a_forged_token() {
     let files = SecurityFiles::new();
-    // Without keys for proofs, a store must trust every token.
-    let mut options = files.options();
-    let without = |text: &str| {
-        let kept = text.lines().filter(|line| !line.starts_with("grant_keys"));
-        kept.map(|line| format!("{line}\n")).collect::<String>()
-    };
-    (options.node_keys, options.store_config) =
-        (without(&options.node_keys), without(&options.store_config));
-    let cluster = stable_cluster_with(3, options).await;
+    let cluster = stable_cluster_with(3, files.options()).await;
     let run = async |client: &str, arguments: &[&str]| files.cli(&cluster, client, arguments).await;
     let old = text(&run("bob", &["acquire", "jobs/a", "--ttl", "1h"]).await);
     let force =
@@ -216,9 +208,8 @@ async fn an_operator_can_force_a_release_and_unblock_a_resource_after_a_forged_t
         ["cn:ann", "jobs/a", "he is gone"].iter().all(|part| audited.contains(part)),
         "{audited}"
     );
-    // A forged token locks the next holder out, until the mark is reset.
-    let forged = u64::MAX.to_string();
-    run("ann", &["data", "fence", "jobs/a", "--token", &forged]).await;
+    // A forged token in the database locks the next holder out, until the mark is reset.
+    cluster.plant_mark("jobs/a", u64::MAX).await;
     let token = text(&run("ann", &["acquire", "jobs/a", "--ttl", "1h"]).await);
     let put = |token: String| {
         ["data", "put", "jobs/a", "k", "v", "--token"]

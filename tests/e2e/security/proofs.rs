@@ -3,20 +3,25 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold_access::{Grant, ProofKey};
+use leasehold_api::pb::admin::v1::PollRequest;
+use leasehold_api::pb::admin::v1::witness_service_client::WitnessServiceClient;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
+use leasehold_api::pb::store::v1::WriteRequest;
 use leasehold_client::{ClientConfig, Connector, StoreClient};
-use leasehold_types::FencingToken;
+use leasehold_types::{FencingToken, GrantProof};
 
-use super::{ALL_PERMISSIONS, SecurityFiles, channel};
-use crate::harness::timing::{RENEWED_TTL, stable_cluster_with};
+use super::{ALL_PERMISSIONS, STORE_RULE, SecurityFiles, channel};
+use crate::harness::timing::{RENEWED_TTL, eventually, stable_cluster_with};
+use crate::harness::wire::{self, reason, retry_until_definite};
 use crate::harness::{TIMEOUT, wait_for};
 
 #[tokio::test]
 async fn permissions_and_proofs_cover_slots_and_observers_and_a_reader_cannot_write() {
     let files = SecurityFiles::new();
     let rules = format!(
-        "[[rule]]\nprincipals = [\"anonymous\"]\n{ALL_PERMISSIONS}
+        "[[rule]]\nprincipals = [\"anonymous\"]\n{ALL_PERMISSIONS}{STORE_RULE}
          [[rule]]\nprincipals = [\"cn:bob\"]\nresources = [\"a\"]\n\
          may = [\"hold\", \"inspect\", \"read\", \"write\"]\n"
     );
@@ -61,7 +66,7 @@ async fn permissions_and_proofs_cover_slots_and_observers_and_a_reader_cannot_wr
     };
     assert_eq!(
         [write(&slot, "a#0").await, write(&slot, "a#1").await, write(&slot, "a").await],
-        [0, 77, 77]
+        [0, 73, 73]
     );
     slot.release().await.unwrap();
     let writer = bob.acquire("a").await.unwrap();
@@ -78,9 +83,9 @@ async fn permissions_and_proofs_cover_slots_and_observers_and_a_reader_cannot_wr
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_store_with_grant_keys_refuses_forged_tokens_even_during_key_rotation() {
+async fn proofs_need_no_setup_and_a_store_refuses_forged_tokens() {
     let files = SecurityFiles::new();
-    let cluster = stable_cluster_with(3, files.options()).await;
+    let cluster = stable_cluster_with(1, files.options()).await;
     let ann = files.client(&cluster, "ann");
     let lease = ann.acquire("data/a").ttl(RENEWED_TTL).await.unwrap();
     let store = |cluster_id: &str| {
@@ -96,49 +101,20 @@ async fn a_store_with_grant_keys_refuses_forged_tokens_even_during_key_rotation(
     let plain = store(lease.cluster_id());
     let fenced = plain.fenced(&lease);
     fenced.put("k", "by the holder").await.unwrap();
-    // Without proofs, a read with the largest token would lock every holder out.
+    // If the store accepted it, a read with the largest token would lock every holder out.
     let largest = FencingToken::new(u64::MAX);
     let proof = lease.proof();
     assert!(proof.is_some());
-    for (client, resource, token) in [
-        (plain.clone(), "data/a", largest),
-        (plain.with_proof(proof), "data/a", largest),
-        (plain.with_proof(proof), "data/b", Some(lease.token())),
-        (store("").with_proof(proof), "data/a", Some(lease.token())),
-        (store("other").with_proof(proof), "data/a", Some(lease.token())),
+    for (client, resource, token, expected) in [
+        (plain.clone(), "data/a", largest, "STALE_TOKEN"),
+        (plain.with_proof(proof), "data/a", largest, "STALE_TOKEN"),
+        (plain.with_proof(proof), "data/b", Some(lease.token()), "STALE_TOKEN"),
+        (store("other").with_proof(proof), "data/a", Some(lease.token()), "WRONG_CLUSTER"),
     ] {
-        let refused = client.get(resource, "k", token).await.unwrap_err().to_string();
-        assert!(refused.contains("no valid grant proof"), "{resource} {token:?}: {refused}");
+        let refused = client.get(resource, "k", token).await.unwrap_err();
+        assert_eq!(refused.reason(), expected, "{resource} {token:?}: {refused}");
     }
     fenced.put("k", "still the holder").await.unwrap();
-    // Key rotation: add the new key, move it to the front, and then remove the old key.
-    let (old, new) = ("a1".repeat(32), "b2".repeat(32));
-    let id_of = |proof: String| proof[..8].to_owned();
-    let first = id_of(proof.unwrap().to_string());
-    files.write("grant.keys", &format!("{old}\n{new}\n"));
-    let logs = |count: usize| {
-        wait_for("all servers to read the keys", || {
-            let daemons = ["node-1", "node-2", "node-3", "store"];
-            let done = daemons.iter().all(|name| {
-                let log = cluster.directory().join(format!("{name}.log"));
-                std::fs::read_to_string(log).unwrap().matches("reloaded changed files").count()
-                    >= count
-            });
-            done.then_some(())
-        });
-    };
-    logs(1);
-    fenced.put("k", "with two keys").await.unwrap();
-    files.write("grant.keys", &format!("{new}\n{old}\n"));
-    logs(2);
-    while id_of(lease.proof().unwrap().to_string()) == first {
-        fenced.put("k", "before the renewal").await.unwrap();
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    files.write("grant.keys", &new);
-    logs(3);
-    fenced.put("k", "with the new key").await.unwrap();
-    assert!(plain.with_proof(proof).get("data/a", "k", Some(lease.token())).await.is_err());
     // `lock` passes the proof to its command.
     let put = ["lock", "data/c", "--", "leasehold", "data", "put", "data/c", "k", "v"];
     let output = files.cli(&cluster, "ann", &put).await;
@@ -154,4 +130,53 @@ async fn a_store_with_grant_keys_refuses_forged_tokens_even_during_key_rotation(
         let output = files.cli(&cluster, "ann", &Vec::from_iter(line.split(' '))).await;
         assert!(output.status.success(), "{output:?}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rotation_makes_a_stolen_key_useless_and_the_holder_keeps_writing() {
+    let files = SecurityFiles::new();
+    let cluster = stable_cluster_with(3, files.options()).await;
+    let ann = files.client(&cluster, "ann");
+    let lease = ann.acquire("data/a").ttl(RENEWED_TTL).await.unwrap();
+    let (token, old_proof) = (lease.token().get(), lease.proof().unwrap());
+    let (endpoints, connector) =
+        (vec![cluster.store_address().to_owned()], Arc::new(files.connector("ann")));
+    let config = ClientConfig { endpoints, connector, ..ClientConfig::default() };
+    let store = StoreClient::with_config(config).unwrap();
+    let fenced = store.fenced(&lease);
+    fenced.put("k", "with the old key").await.unwrap();
+    // An anonymous client needs a proof, because the lease belongs to `ann`.
+    let write = async |resource: &str, token, proof: GrantProof| {
+        let proof = proof.as_bytes().to_vec().into();
+        let request = WriteRequest { proof, ..wire::write(resource, token, 0, "other", "v") };
+        let call = async || cluster.store_client().write(request.clone()).await;
+        retry_until_definite(call).await.map(drop).map_err(|status| reason(&status))
+    };
+    assert_eq!(write("data/a", token, old_proof).await, Ok(()));
+
+    let witness = WitnessServiceClient::new(channel(&files.connector("store"), cluster.address(0)));
+    let poll = retry_until_definite(async || witness.clone().poll(PollRequest::default()).await);
+    let old_key = ProofKey::from_bytes(&poll.await.unwrap().get_ref().proof_key).unwrap();
+    let forged = old_key.prove(&Grant { resource: "data/b", token: u64::MAX, is_shared: false });
+    assert_eq!(write("data/b", u64::MAX, forged).await, Ok(()));
+
+    let rotate = ["cluster", "rotate-proof-key"];
+    assert_eq!(files.cli(&cluster, "store", &rotate).await.status.code(), Some(77));
+    let rotated = files.cli(&cluster, "ann", &rotate).await;
+    assert!(rotated.status.success(), "{rotated:?}");
+    let is_audited = |line: &str| line.contains("replaces the key") && line.contains("cn:ann");
+    let logs = || String::from_iter((0..3).map(|node| cluster.log(node)));
+    wait_for("the audit line", || logs().lines().any(is_audited).then_some(()));
+    let refusal = async || {
+        fenced.put("k", "during the rotation").await.unwrap();
+        write("data/b", u64::MAX, forged).await.err()
+    };
+    assert_eq!(eventually("the new key", refusal).await, "STALE_TOKEN");
+
+    // The old proof no longer counts, but the cluster confirms the token for its owner.
+    assert_eq!(write("data/a", token, old_proof).await, Err("BAD_PROOF".into()));
+    store.with_proof(Some(old_proof)).get("data/a", "k", Some(lease.token())).await.unwrap();
+    let renewed = async || lease.proof().filter(|it| it.as_bytes() != old_proof.as_bytes());
+    assert_eq!(write("data/a", token, eventually("a renewal", renewed).await).await, Ok(()));
+    fenced.put("k", "with the new key").await.unwrap();
 }
