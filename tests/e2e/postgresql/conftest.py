@@ -6,8 +6,8 @@ Needs PostgreSQL 15 or later, and PgBouncer.
 import pytest
 
 from servers import Server, add_standby, chown_to_postgres, start_primary
-from stores import bind
-from testkit import LEASEHOLD, Cluster, Daemon, run, temporary_directory
+from stores import Leases, start_embedded
+from testkit import run, temporary_directory
 
 
 @pytest.fixture(scope="session")
@@ -34,10 +34,10 @@ def standby(primary):
 
 @pytest.fixture
 def cluster(directory):
-    return Cluster(directory)
+    return Leases(directory)
 
 
 @pytest.fixture
-def embedded(directory):
+def embedded(cluster):
     """The address of a store with the embedded engine."""
-    return bind(Daemon(directory, "embedded", "store", "").start(LEASEHOLD).address)
+    return start_embedded(cluster).address

@@ -10,16 +10,17 @@ Prints three tables. Each figure is the median of --rounds rounds, each of which
 
 import argparse
 import json
+import os
 import statistics
 
 from servers import bin_directory, start_pair
-from stores import bind, replicas
-from testkit import LEASEHOLD, ROOT, Daemon, run, run_script, temporary_directory
+from stores import Leases, replicas, start_embedded
+from testkit import LEASEHOLD, ROOT, run, run_script, temporary_directory
 
 PEERS = ROOT / "tests" / "comparison" / "target" / "release" / "leasehold-peers"
 UPDATE = "\\set id random(1, 1000)\nbegin;\n{fence}update accounts set balance = balance + 1 where id = :id;\ncommit;\n"
-# A resource for each row, as in the application that the fence protects.
-FENCE = "select leasehold.fence('account/' || :id, 1);\n"
+# A resource for each row, as in the application that the fence protects. The token is above every floor that the stores' prunes raise.
+FENCE = f"select leasehold.fence('account/' || :id, {1 << 62});\n"
 
 
 def through_a_store(address, clients):
@@ -102,13 +103,14 @@ def arguments():
 def main():
     with temporary_directory() as directory:
         primary, _ = start_pair(directory, fsync=True)
-        embedded = Daemon(directory, "embedded", "store", "").start(LEASEHOLD)
-        bind(embedded.address)
+        cluster = Leases(directory)
+        os.environ.update(cluster.environment())
+        embedded = start_embedded(cluster)
         primary.sql(
             "create table accounts (id int primary key, balance int) with (fillfactor = 50)",
             "insert into accounts select g, 0 from generate_series(1, 1000) g",
         )
-        with replicas(directory, primary.url(), primary.url()) as [store, second]:
+        with replicas(cluster, primary.url(), primary.url()) as [store, second]:
             figures = {}
             for _ in range(options.rounds):
                 for clients in (1, 64, 512):

@@ -6,7 +6,8 @@
 
 Starts etcd and three PostgreSQL nodes under Patroni in a temporary directory. A commit waits for one of the two standbys. While clients
 write, the leader's postgres is killed, then the leader's whole node, and then both standbys are stopped for some seconds. In the end,
-each acknowledged write must be there exactly once, and no write may come after one with a newer token.
+each acknowledged write must be there exactly once, and no write may come after one with a newer token. The holders keep their
+leases, and no operator helps the stores.
 """
 
 import argparse
@@ -29,11 +30,10 @@ import grpc
 import psycopg
 
 from servers import bin_directory, chown_to_postgres, fence, install
-from stores import append, log_of, replicas
+from stores import Leases, append, log_of, replicas
 from testkit import Process, free_port, run_script, temporary_directory, wait_for
 
 LOG_WRITERS, HISTORY_WRITERS = 32, 8
-LOG_TOKEN = 1000
 
 
 # The cluster
@@ -195,8 +195,9 @@ def patroni_cluster(directory):
 class Clients:
     """Threads that write until `stopping`, and reconnect after errors. Half of the log writers use `leasehold store`."""
 
-    def __init__(self, cluster, stores):
+    def __init__(self, cluster, leases, stores):
         self.cluster, self.stores, self.stopping = cluster, stores, False
+        self.log_tokens = [leases.acquire(f"log/{writer}") for writer in range(LOG_WRITERS)]
         # For each write to the log: when it was sent, and when it was acknowledged.
         self.acknowledged = []
         self.written, self.repeated = [0] * LOG_WRITERS, 0
@@ -220,12 +221,12 @@ class Clients:
         if writer % 2:
             is_new = True
             try:
-                append(self.stores[number % 2], f"store/{writer}", LOG_TOKEN, number, f"{number} ", timeout=10)
+                append(self.stores[number % 2], f"log/{writer}", self.log_tokens[writer], number, f"{number} ", timeout=10)
             except grpc.RpcError as error:
                 raise psycopg.OperationalError from error
         else:
             with connection.transaction():
-                is_new = fence(connection, f"log/{writer}", LOG_TOKEN, number)
+                is_new = fence(connection, f"log/{writer}", self.log_tokens[writer], number)
                 if is_new:
                     connection.execute("insert into log (writer, number) values (%s, %s)", (writer, number))
         self.acknowledged.append((sent, time.monotonic()))
@@ -281,7 +282,7 @@ def check(cluster, clients):
     with cluster.connect(autocommit=True) as admin:
         for writer, last in enumerate(clients.written):
             if writer % 2:
-                kept = [int(number) for number in log_of(clients.stores[0], f"store/{writer}").split()]
+                kept = [int(number) for number in log_of(clients.stores[0], f"log/{writer}").split()]
             else:
                 kept = [row[0] for row in admin.execute("select number from log where writer = %s order by id", (writer,))]
             # One more write may have been committed without an acknowledgement.
@@ -292,7 +293,7 @@ def check(cluster, clients):
         assert history == sorted(set(history)), "an old token wrote after a newer one"
         assert set(clients.history) <= set(history), "an acknowledged write of the history was lost"
         try:
-            fence(admin, "log/0", LOG_TOKEN - 1)
+            fence(admin, "log/0", clients.log_tokens[0] - 1)
             raise AssertionError("a stale token was accepted")
         except psycopg.DatabaseError as error:
             assert error.sqlstate == "LH001", error
@@ -311,8 +312,9 @@ def main():
         with cluster.connect(autocommit=True) as admin:
             admin.execute("create table log (id bigserial, writer int, number int)")
             admin.execute("create table history (id bigserial, token bigint)")
-        stores = stack.enter_context(replicas(directory, cluster.url(), cluster.url()))
-        clients = Clients(cluster, [store.stub() for store in stores])
+        leases = Leases(directory)
+        stores = stack.enter_context(replicas(leases, cluster.url(), cluster.url()))
+        clients = Clients(cluster, leases, [store.stub() for store in stores])
         faults = [
             ("killed the leader's postgres", cluster.kill_postgres),
             ("killed the leader's node", cluster.kill_node),

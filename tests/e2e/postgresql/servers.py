@@ -77,8 +77,10 @@ class Server:
         wait_for(lambda: self.sql("show synchronous_standby_names") == [(names,)], "the new setting")
 
     def waiting_commits(self):
-        """The server processes whose commit waits for a standby."""
-        return [pid for (pid,) in self.sql("select pid from pg_stat_activity where wait_event = 'SyncRep' and backend_type = 'client backend'")]
+        """The server processes whose commit waits for a standby, except those that only advance the counter of a store."""
+        changed = "array(select relation::regclass::text from pg_locks as l where l.pid = a.pid and mode = 'RowExclusiveLock')"
+        waiting = self.sql(f"select pid, {changed} from pg_stat_activity as a where wait_event = 'SyncRep' and backend_type = 'client backend'")
+        return [pid for pid, tables in waiting if set(tables) - {"leasehold.value_pkey"} != {"leasehold.value"}]
 
     def sql(self, *statements):
         """Runs each statement on its own. Returns the rows of the last one."""
@@ -195,7 +197,7 @@ def start_pair(directory, fsync=False):
 
 
 def fence(connection, resource, token, sequence=0):
-    return connection.execute("select leasehold.fence(%s, %s, %s)", (resource, token, sequence)).fetchone()[0]
+    return connection.execute("select leasehold.fence(%s, %s, %s)", (resource, int(token), sequence)).fetchone()[0]
 
 
 def refused(error, work):

@@ -12,9 +12,9 @@ import grpc
 import psycopg
 import pytest
 
-from conformance.smoke import channel, store_pb, store_rpc
+from conformance.smoke import store_pb
 from servers import Server, fence, install, recipe_statements, refused
-from stores import reason_of
+from stores import fenced, log_of, reason_of, stub
 from testkit import LEASEHOLD, ROOT, TIMEOUT, attempt, block, json_rows, run, wait_for
 
 
@@ -128,13 +128,17 @@ def test_invalid_argument_errors_list_the_allowed_values(primary, accounts):
             assert "expected" in refused("22023", lambda: fence(app, *arguments)), arguments
 
 
-def test_random_writes_get_the_same_results_as_in_the_store(primary, accounts, embedded):
-    store = store_rpc.StoreServiceStub(channel(embedded))
+def test_random_writes_get_the_same_results_as_in_the_store(primary, accounts, cluster, embedded):
+    store = stub(embedded)
+    # From now on, the store believes the proofs of new leases, also after their release. So only its marks refuse tokens.
+    log_of(store, "first", cluster.acquire("first"))
+    tokens = {resource: [cluster.acquire(resource) for _ in range(13)] for resource in "abc"}
     choose, seen, newest = random.Random(), {}, {}
     with primary.connect("app", autocommit=True) as app:
         for _ in range(3000):
-            write = (choose.choice("abc"), 1 + sum(newest.values()) // 300 + choose.randrange(3), choose.randrange(5))
-            request = store_pb.WriteRequest(resource="sql/" + write[0], token=write[1], sequence=write[2])
+            resource = choose.choice("abc")
+            write = (resource, tokens[resource][sum(newest.values()) // 300 + choose.randrange(3)], choose.randrange(5))
+            request = store_pb.WriteRequest(**fenced(*write[:2]), sequence=write[2])
             try:
                 revision = store.Write(request).revision
                 expected = "new" if revision > newest.get(write[0], 0) else "repeat"

@@ -19,21 +19,14 @@ import pytest
 
 from conformance.smoke import channel, store_pb, store_rpc
 from servers import PGBOUNCER, Server, add_standby, bin_directory, fence, install, pooler, refused, slow_link, start_pair, start_primary
-from stores import Replica, append, bind, log_of, reason, replicas
-from testkit import LEASEHOLD, ROOT, TIMEOUT, Client, attempt, free_port, run, wait_for
-
-SUCCESSOR = 1 << 40
+from stores import UNREPLICATED, Replica, append, bind, fenced, log_of, reason, replicas, retried, status, stub
+from testkit import LEASEHOLD, ROOT, TIMEOUT, attempt, free_port, run, wait_for
 
 
 @pytest.fixture
-def cluster_id(cluster):
-    return cluster.rows("status")[-1]["cluster_id"]
-
-
-@pytest.fixture
-def stores(directory, primary, standby):
+def stores(primary, standby, cluster):
     """Two stores on one database."""
-    with replicas(directory, *2 * [primary.url("store", standby)]) as stores:
+    with replicas(cluster, *2 * [primary.url("store", standby)]) as stores:
         yield stores
 
 
@@ -44,10 +37,10 @@ def store(stores):
 
 
 @pytest.fixture
-def client(directory, primary, standby, cluster, cluster_id):
+def client(primary, standby, cluster):
     """The CLI, with a cluster and a store that is bound to it."""
-    with replicas(directory, primary.url("store", standby), cluster_id=cluster_id) as [store]:
-        yield Client(cluster.endpoints, store.address())
+    with replicas(cluster, primary.url("store", standby)) as [store]:
+        yield cluster.client(store)
 
 
 def write_while_pending(calls, write):
@@ -58,6 +51,11 @@ def write_while_pending(calls, write):
         write(count)
     assert count > 10, f"only {count} writes were made meanwhile"
     return [call.result() for call in calls]
+
+
+def wait_until_idle(cluster, store):
+    """Waits until a store that was just bound has published its counter, because that commit can make an `Adopt` call fail."""
+    wait_for(lambda: cluster.published_count(status(store).counter_id) >= 0, "the first counter")
 
 
 def wait_for_error(words, client, *arguments):
@@ -71,7 +69,7 @@ def wait_for_error(words, client, *arguments):
     wait_for(has_words, f"an error with {words!r}")
 
 
-def test_the_store_reports_why_it_cannot_use_a_database(directory, primary, standby):
+def test_the_store_reports_why_it_cannot_use_a_database(primary, standby, cluster):
     primary.sql("create database other", "create role owner login", "create database owned owner owner")
     owned = lambda user: primary.url(user, database="owned")
     install(owned("owner"))
@@ -84,18 +82,18 @@ def test_the_store_reports_why_it_cannot_use_a_database(directory, primary, stan
         (primary.url() + "?sslmode=require", "sslmode=disable"),
         ("postgresql://[", "postgres.url"),
     ]:
-        assert expected in (output := Replica(directory, url).refusal()), output
+        assert expected in (output := Replica(cluster, url).refusal()), output
     primary.sql("create role maker login createrole")
     run("psql", "--no-psqlrc", "-qc", "alter schema leasehold owner to postgres", owned("postgres"))
     for user in ["postgres", "maker"]:
-        assert "the role owner owns objects" in (output := Replica(directory, owned(user)).refusal()), output
-    assert Replica(directory, "postgresql://[").wait(TIMEOUT) == 78, "an error in the config"
-    with replicas(directory, primary.url(), settings=["postgres.allow_unreplicated = true"]) as [single]:
-        assert append(single.stub(), "single", 1, 1, "x").revision == 1
+        assert "the role owner owns objects" in (output := Replica(cluster, owned(user)).refusal()), output
+    assert Replica(cluster, "postgresql://[").wait(TIMEOUT) == 78, "an error in the config"
+    with replicas(cluster, primary.url(), settings=[UNREPLICATED]) as [single]:
+        assert append(single.stub(), "single", cluster.acquire("single"), 1, "x").revision == 1
     primary.set_standby_names("*")
 
 
-def test_the_store_leaks_no_session_state_to_a_pooler_and_reports_unsupported_modes(directory, primary, standby):
+def test_the_store_leaks_no_session_state_to_a_pooler_and_reports_unsupported_modes(primary, standby, cluster):
     version = re.search(r"(\d+)\.(\d+)", run(PGBOUNCER, "--version")).groups()
     manages_statements = tuple(map(int, version)) >= (1, 21)
     unmanaged = ["max_prepared_statements = 0"] * manages_statements
@@ -110,10 +108,10 @@ def test_the_store_leaks_no_session_state_to_a_pooler_and_reports_unsupported_mo
         with pooler(primary, *settings) as pool:
             for _ in range(2):
                 if not works:
-                    assert "pooler" in (output := Replica(directory, pool.url()).refusal()), (settings, output)
+                    assert "pooler" in (output := Replica(cluster, pool.url()).refusal()), (settings, output)
                     continue
-                with replicas(directory, pool.url()) as [store]:
-                    exercise_all_paths(store, f"pooled/{time.monotonic_ns()}")
+                with replicas(cluster, pool.url()) as [store]:
+                    exercise_all_paths(cluster, store, f"pooled/{time.monotonic_ns()}")
             # The query skips two settings, because the pooler sets them for each client.
             left = (
                 "select name from pg_settings where source = 'session' and name not in ('application_name', 'client_encoding') "
@@ -123,7 +121,7 @@ def test_the_store_leaks_no_session_state_to_a_pooler_and_reports_unsupported_mo
                 assert (found := pool.sql(left)) == [], (settings, found)
 
 
-def test_a_store_accepts_the_certificates_that_psql_accepts(directory):
+def test_a_store_accepts_the_certificates_that_psql_accepts(directory, cluster):
     server = Server(directory, "tls").create()
     server.port = free_port()
     openssl = lambda line: run("openssl", *line.split(), user="postgres", cwd=server.data)
@@ -143,7 +141,7 @@ def test_a_store_accepts_the_certificates_that_psql_accepts(directory):
     url = f"postgresql://postgres@localhost:{server.port}/postgres"
     server.start("listen_addresses=127.0.0.1")
     install(server.url())
-    store = lambda options: Replica(directory, url + options, "postgres.allow_unreplicated = true")
+    store = lambda options: Replica(cluster, url + options, UNREPLICATED)
     plain = store("")
     assert plain.address() and "not encrypted" in plain.output()
     plain.kill()
@@ -177,7 +175,7 @@ def test_a_store_accepts_the_certificates_that_psql_accepts(directory):
             assert "invalid peer certificate" in replica.refusal(), make
 
 
-def test_the_store_accepts_hosted_database_urls_or_reports_the_unsupported_option(directory):
+def test_the_store_accepts_hosted_database_urls_or_reports_the_unsupported_option(directory, cluster):
     server = Server(directory, "hosted").create()
     server.port, ca = free_port(), server.data / "server.crt"
     for name in ("server", "other"):
@@ -200,26 +198,26 @@ def test_the_store_accepts_hosted_database_urls_or_reports_the_unsupported_optio
         (f"{named}?sslcert=client.pem", "`sslcert`"),
     ]:
         with mock.patch.dict(os.environ, SSL_CERT_FILE=str(ca)):
-            store = Replica(directory, url, "postgres.allow_unreplicated = true")
+            store = Replica(cluster, url, UNREPLICATED)
         assert refusal in store.refusal() if refusal else store.address(), (url, store.output())
         assert "s3cret" not in store.output(), url
         store.kill()
 
 
-def exercise_all_paths(replica, resource):
-    store = replica.stub()
-    append(store, resource, 1, 1, "a")
-    assert [log_of(store, resource), log_of(store, resource, token=2)] == ["a", "a"]
-    store.Status(store_pb.StatusRequest(), timeout=TIMEOUT)
+def exercise_all_paths(cluster, replica, resource):
+    store, token = replica.stub(), cluster.acquire(resource)
+    retried(lambda: append(store, resource, token, 1, "a"))
+    assert [log_of(store, resource), log_of(store, resource, cluster.acquire(resource))] == ["a", "a"]
+    status(store)
 
 
-def test_the_store_prefers_a_remote_primary_to_a_local_standby_and_reports_the_latency(directory, primary, standby):
-    with slow_link(primary, connect=5, round_trip=0.4) as slow, replicas(directory, slow.url("store", standby)) as [store]:
-        exercise_all_paths(store, "distant")
+def test_the_store_prefers_a_remote_primary_to_a_local_standby_and_reports_the_latency(primary, standby, cluster):
+    with slow_link(primary, connect=5, round_trip=0.4) as slow, replicas(cluster, slow.url("store", standby)) as [store]:
+        exercise_all_paths(cluster, store, "distant")
         assert "the database is slow" in (output := store.output()), output
 
 
-def test_the_store_does_not_depend_on_postgresql_session_defaults(directory, primary, standby):
+def test_the_store_does_not_depend_on_postgresql_session_defaults(primary, standby, cluster):
     defaults = ["search_path = trap, pg_catalog", "synchronous_commit = off", "default_transaction_isolation = serializable"]
     trap = "language plpgsql as $$ begin raise 'the trap has run'; end $$"
     primary.sql(
@@ -231,30 +229,30 @@ def test_the_store_does_not_depend_on_postgresql_session_defaults(directory, pri
         "create operator trap.= (leftarg = text, rightarg = text, function = trap.equal)",
         *[f"alter role store set {default}" for default in defaults],
     )
-    with replicas(directory, primary.url("store")) as [store], ThreadPoolExecutor() as threads:
-        exercise_all_paths(store, "defaults")
+    with replicas(cluster, primary.url("store")) as [store], ThreadPoolExecutor() as threads:
+        exercise_all_paths(cluster, store, "defaults")
         with standby.frozen():
-            answer = threads.submit(append, store.stub(), "defaults", 2, 1, "b")
+            answer = threads.submit(append, store.stub(), "defaults", cluster.acquire("defaults"), 1, "b")
             wait_for(lambda: primary.waiting_commits() or answer.done(), "a commit that waits or ends")
             assert not answer.done(), "it has not waited for the standby"
         answer.result()
     primary.sql("alter role store reset all")
 
 
-def test_a_daemon_aborts_a_shutdown_that_hangs(directory):
+def test_a_daemon_aborts_a_shutdown_that_hangs(cluster):
     with socket.create_server(("127.0.0.1", 0)) as silent:
         silent.settimeout(TIMEOUT)
-        store = Replica(directory, f"postgresql://store@127.0.0.1:{silent.getsockname()[1]}")
+        store = Replica(cluster, f"postgresql://store@127.0.0.1:{silent.getsockname()[1]}")
         with silent.accept()[0]:
             store.terminate()
             assert store.wait(TIMEOUT) == 1 and "the shutdown has not ended" in store.output(), store.output()
 
 
-def test_a_store_writes_nothing_to_a_frozen_database_and_resumes_afterwards(directory, primary, standby):
-    with replicas(directory, primary.url("store")) as [replica]:
-        store, sequences = replica.stub(), itertools.count(1)
-        write = lambda: reason(lambda: append(store, "frozen", 1, next(sequences), "x"))
-        append(store, "frozen", 1, 0, "a")
+def test_a_store_writes_nothing_to_a_frozen_database_and_resumes_afterwards(primary, standby, cluster):
+    with replicas(cluster, primary.url("store")) as [replica]:
+        store, sequences, token = replica.stub(), itertools.count(1), cluster.acquire("frozen")
+        write = lambda: reason(lambda: append(store, "frozen", token, next(sequences), "x"))
+        append(store, "frozen", token, 0, "a")
         sessions = "from pg_stat_activity where usename = 'store'"
         for freeze, thaw in [
             (
@@ -268,34 +266,33 @@ def test_a_store_writes_nothing_to_a_frozen_database_and_resumes_afterwards(dire
         ]:
             primary.sql(*freeze)
             wait_for(
-                lambda: (
-                    "read-only" in attempt(LEASEHOLD, "--store", replica.address(), "--timeout=1s", "data", "fence", "frozen", "--token=1").stderr
-                ),
+                lambda: "read-only" in cluster.client(replica).attempt("--timeout=1s", "data", "fence", "frozen", "--token", token).stderr,
                 "a refusal",
             )
             before = log_of(store, "frozen")
-            assert [write(), reason(lambda: log_of(store, "frozen", token=2)), log_of(store, "frozen")] == [
+            assert [write(), reason(lambda: log_of(store, "frozen", token)), log_of(store, "frozen")] == [
                 "DATABASE_UNAVAILABLE",
                 "DATABASE_UNAVAILABLE",
                 before,
             ]
             primary.sql(*thaw)
-            run(LEASEHOLD, "--store", replica.address(), f"--timeout={TIMEOUT}s", "data", "append", "frozen", "log", "b", "--token=1")
+            cluster.client(replica).run(f"--timeout={TIMEOUT}s", "data", "append", "frozen", "log", "b", "--token", token)
 
 
-def test_a_new_database_must_be_bound_before_use_and_supports_pruning(directory, primary, standby, cluster, cluster_id):
-    with replicas(directory, primary.url("store"), cluster_id=None) as [replica]:
-        store, client = replica.stub(), Client(cluster.endpoints, replica.address())
-        acquire = lambda resource: int(client.run("acquire", resource, "--ttl=1h"))
+def test_a_new_database_must_be_bound_before_use_and_supports_pruning(primary, standby, cluster):
+    with replicas(cluster, primary.url("store"), binds=False) as [replica]:
+        store, client = replica.stub(), cluster.client(replica)
+        acquire = cluster.acquire
         late = acquire("order/late")
         assert {reason(lambda: append(store, "order/late", late, 1, "x")), reason(lambda: log_of(store, "order/late"))} == {"UNBOUND"}
-        client.run("data", "adopt", cluster_id)
+        client.run("data", "adopt", cluster.id)
         assert reason(lambda: append(store, "order/late", late, 1, "x")) == "BELOW_FLOOR"
-        client.run("release", "order/late", "--token", late)
-        leader, old, new, held = acquire("leader"), acquire("old"), acquire("new"), acquire("order/held")
+        cluster.release("order/late")
+        leader, old, new, held = acquire("leader"), acquire("old"), acquire("order/1"), acquire("order/held")
         with primary.connect() as app:
-            app.execute("select leasehold.fence('order/' || n, %s) from generate_series(1, 1500) as n", (new,))
+            app.execute(f"select leasehold.fence('order/' || n, {new}) from generate_series(1, 1500) as n")
         append(store, "order/1", new, 1, "data")
+        cluster.release("order/1")
         snapshots = [primary.connect() for _ in range(6)]
         for app, level in zip(snapshots, 2 * ["read committed", "repeatable read", "serializable"]):
             app.execute(f"set transaction isolation level {level}; select 1")
@@ -318,23 +315,22 @@ def test_a_new_database_must_be_bound_before_use_and_supports_pruning(directory,
         install(primary.url())
 
 
-def test_stale_tokens_are_refused_even_after_high_water_marks_are_lost(primary, client, cluster_id):
+def test_stale_tokens_are_refused_even_after_high_water_marks_are_lost(primary, cluster, client):
     with primary.connect(autocommit=True) as app:
         client.run("data", "prune", "other/")
         for table in "mark", "prefix_floor":
             assert "data prune" in refused("23001", lambda: app.execute(f"delete from leasehold.{table}"))
-        for number, (loss, is_pruned) in enumerate(
-            [
-                ("truncate leasehold.mark", False),
-                ("truncate leasehold.value", False),
-                ("truncate leasehold.prefix_floor", True),
-                ("set session_replication_role = replica; truncate leasehold.mark", False),
-                ("drop table leasehold.mark", False),
-                ("drop table leasehold.prefix_floor", True),
-            ]
-        ):
-            old, new = [int(client.run("acquire", f"{name}/{number}")) for name in ("old", "new")]
+        for loss, is_pruned in [
+            ("truncate leasehold.mark", False),
+            ("truncate leasehold.value", False),
+            ("truncate leasehold.prefix_floor", True),
+            ("set session_replication_role = replica; truncate leasehold.mark", False),
+            ("drop table leasehold.mark", False),
+            ("drop table leasehold.prefix_floor", True),
+        ]:
+            old, new = cluster.acquire("lost"), cluster.acquire("lost")
             assert fence(app, "lost", new)
+            cluster.release("lost")
             if is_pruned:
                 assert client.rows("data", "prune", "lost")[0]["deleted"] == 1
             primary.sql(loss)
@@ -344,7 +340,7 @@ def test_stale_tokens_are_refused_even_after_high_water_marks_are_lost(primary, 
                 install(primary.url())
                 primary.sql("grant all on all tables in schema leasehold to store")
             wait_for_error("unbound", client, "data", "put", "lost", "k", "late", "--token", old)
-            client.run("data", "adopt", cluster_id)
+            client.run("data", "adopt", cluster.id)
 
 
 def restore_dump(*options, before=""):
@@ -394,37 +390,34 @@ RESTORES = {
 
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize("how", RESTORES)
-def test_a_store_is_unbound_after_its_database_went_back(directory, cluster, cluster_id, how, restarts):
+def test_a_store_is_unbound_after_its_database_went_back(directory, cluster, how, restarts):
     server, resource = start_primary(directory), f"restored/{how}/{restarts}"
-    start = lambda: Replica(directory, server.url("store"), "postgres.allow_unreplicated = true")
+    start = lambda: Replica(cluster, server.url("store"), UNREPLICATED)
     replica = start()
-    client = lambda: Client(cluster.endpoints, bind(replica.address(), cluster_id))
-    old = int(client().run("acquire", resource))
+    bind(replica.address(), cluster)
+    old = cluster.acquire(resource)
     append(replica.stub(), resource, old, 1, "old")
-    client().run("data", "prune", "other/")
+    cluster.client(replica).run("data", "prune", "other/")
     restore = RESTORES[how](server)
     # Maintenance is no restore.
     server.sql("vacuum (full, freeze)", "reindex schema leasehold")
     install(server.url())
-    client().run("release", resource, "--token", old)
-    new = int(client().run("acquire", resource))
-    lost = append(replica.stub(), resource, new, 1, ", lost").revision
+    lost = append(replica.stub(), resource, cluster.acquire(resource), 1, ", lost").revision
 
     if restarts:
         replica.terminate()
         replica.finish()
     restore()
     replica = start() if restarts else replica
-    store, operator = replica.stub(), Client(cluster.endpoints, replica.address())
+    store, operator = replica.stub(), cluster.client(replica)
     late = lambda: reason(lambda: append(store, resource, old, 2, ", late"))
     wait_for(lambda: late() == "UNBOUND", "an unbound store")
     assert reason(lambda: log_of(store, resource, token=old)) == "UNBOUND"
     wait_for_error("unbound", operator, "data", "prune", "other/")
 
-    operator.run("data", "adopt", cluster_id)
+    operator.run("data", "adopt", cluster.id)
     assert late() == "BELOW_FLOOR"
-    operator.run("release", resource, "--token", new)
-    assert append(store, resource, int(operator.run("acquire", resource)), 1, ", new").revision > lost
+    assert append(store, resource, cluster.acquire(resource), 1, ", new").revision > lost
     assert log_of(store, resource) == ("old, lost, new" if how == "only the marks" else "old, new")
     assert server.sql("select last_value < pg_current_xact_id()::text::bigint from leasehold.last_prune") == [(True,)]
 
@@ -432,8 +425,8 @@ def test_a_store_is_unbound_after_its_database_went_back(directory, cluster, clu
 def test_a_store_that_finds_an_older_timeline_does_not_advise_a_restart_alone(directory, cluster):
     server = start_primary(directory)
     original = server.data
-    with replicas(directory, server.url("store"), settings=["postgres.allow_unreplicated = true"]) as [replica]:
-        read = Client(cluster.endpoints, replica.address()), "data", "get", "r", "log"
+    with replicas(cluster, server.url("store"), settings=[UNREPLICATED]) as [replica]:
+        read = cluster.client(replica), "data", "get", "r", "log"
         promote_copy(server)()
         wait_for_error("unbound", *read)
         server.stop()
@@ -442,72 +435,78 @@ def test_a_store_that_finds_an_older_timeline_does_not_advise_a_restart_alone(di
         wait_for_error("first run `select leasehold.raise_floor(TOKEN)`", *read)
 
 
-def test_raise_floor_binds_a_restored_store_only_with_a_new_token(directory, primary, standby):
-    with replicas(directory, primary.url("store")) as [replica]:
-        store = replica.stub()
-        append(store, "restored", 5, 1, "x")
+def test_raise_floor_binds_a_restored_store_only_with_a_new_token(primary, standby, cluster):
+    with replicas(cluster, primary.url("store")) as [replica]:
+        store, old = replica.stub(), cluster.acquire("restored")
+        append(store, "restored", old, 1, "x")
         restore_dump("--clean")(primary)()
-        for token, expected in [(5, "UNBOUND"), (6, "BELOW_FLOOR")]:
+        for token, expected in [(old, "UNBOUND"), (cluster.acquire("new"), "BELOW_FLOOR")]:
             primary.sql(f"select leasehold.raise_floor({token})")
-            assert reason(lambda: append(store, "restored", 5, 2, "x")) == expected
+            assert reason(lambda: append(store, "restored", old, 2, "x")) == expected
     primary.sql("truncate leasehold.mark, leasehold.value, leasehold.prefix_floor, leasehold.store")
-    assert "install-sql" in Replica(directory, primary.url("store")).refusal()
+    assert "install-sql" in Replica(cluster, primary.url("store")).refusal()
 
 
-def test_a_change_of_the_setting_single_decides_whether_a_promotion_unbinds_the_store(directory):
+def test_a_change_of_the_setting_single_decides_whether_a_promotion_unbinds_the_store(directory, cluster):
     primary, standby = start_pair(directory)
     timeline = lambda server: server.sql("select timeline from leasehold.binding")[0][0]
     for allowed, expected in [("true", 1), ("false", None)]:
-        with replicas(directory, primary.url("store"), settings=[f"postgres.allow_unreplicated = {allowed}"]):
+        with replicas(cluster, primary.url("store"), settings=[f"postgres.allow_unreplicated = {allowed}"]):
             assert timeline(primary) == expected
     # After a failover, no standby is left, so the operator sets `allow_unreplicated`.
     primary.stop()
     standby.run("pg_ctl", "-D", standby.data, "-w", "promote")
-    with replicas(directory, standby.url("store"), settings=["postgres.allow_unreplicated = true"], cluster_id=None) as [replica]:
-        assert append(replica.stub(), "r", 5, 1, "x") and timeline(standby) == 2
+    with replicas(cluster, standby.url("store"), settings=[UNREPLICATED], binds=False) as [replica]:
+        assert append(replica.stub(), "r", cluster.acquire("r"), 1, "x") and timeline(standby) == 2
 
 
-def test_an_operator_repairs_mistyped_floors_and_marks_even_after_a_restore(directory, cluster, cluster_id):
+def test_an_operator_repairs_mistyped_floors_and_marks_even_after_a_restore(directory, cluster):
     server, huge = start_primary(directory), 1 << 62
-    with replicas(directory, server.url("store"), settings=["postgres.allow_unreplicated = true"], cluster_id=cluster_id) as [replica]:
-        store, client = replica.stub(), Client(cluster.endpoints, replica.address())
-        old = int(client.run("acquire", "mistyped/old"))
-        append(store, "mistyped/mark", huge, 1, "kept")
+    with replicas(cluster, server.url("store"), settings=[UNREPLICATED]) as [replica]:
+        store, client = replica.stub(), cluster.client(replica)
+        old = cluster.acquire("mistyped/old")
+        append(store, "mistyped/mark", cluster.acquire("mistyped/mark"), 1, "kept")
+        cluster.release("mistyped/mark")
+        server.sql(f"select leasehold.fence('mistyped/mark', {huge})")
         server.sql(f"select leasehold.raise_floor({huge + 1})", f"insert into leasehold.prefix_floor values ('mistyped/', {huge + 2})")
         restore_dump("--clean")(server)()
-        wait_for_error("--mistyped", client, "data", "adopt", cluster_id)
-        client.run("data", "adopt", cluster_id, "--mistyped")
+        wait_for_error("--mistyped", client, "data", "adopt", cluster.id)
+        client.run("data", "adopt", cluster.id, "--mistyped")
         wait_for_error("--mistyped", client, "data", "lower-floor")
         assert client.rows("data", "lower-floor", "--mistyped")[0]["from"] == huge + 2
         client.run("data", "reset-mark", "mistyped/mark")
         assert reason(lambda: append(store, "mistyped/old", old, 1, "late")) == "BELOW_FLOOR"
-        assert log_of(store, "mistyped/mark", token=int(client.run("acquire", "mistyped/mark"))) == "kept"
+        assert log_of(store, "mistyped/mark", cluster.acquire("mistyped/mark")) == "kept"
 
 
-def test_two_stores_on_one_database_share_their_state(stores):
-    a, b = stores[0].stub(), stores[1].stub()
-    assert append(a, "pair", 33, 1, "a").revision == append(b, "pair", 33, 1, "a").revision == 1, "a repeated write"
-    assert append(b, "pair", 34, 1, "b").revision == 2
-    assert reason(lambda: append(a, "pair", 33, 2, "late")) == "STALE_TOKEN"
+def test_two_stores_on_one_database_share_their_state(cluster, stores):
+    a, b, first = stores[0].stub(), stores[1].stub(), cluster.acquire("pair")
+    assert append(a, "pair", first, 1, "a").revision == append(b, "pair", first, 1, "a").revision == 1, "a repeated write"
+    second = cluster.acquire("pair")
+    assert append(b, "pair", second, 1, "b").revision == 2
+    assert reason(lambda: append(a, "pair", first, 2, "late")) == "STALE_TOKEN"
     assert log_of(a, "pair") == "ab"
-    assert log_of(a, "pair", token=35) == "ab"
-    assert reason(lambda: append(b, "pair", 34, 2, "late")) == "STALE_TOKEN", "a read has raised the mark"
+    assert log_of(a, "pair", cluster.acquire("pair")) == "ab"
+    assert reason(lambda: append(b, "pair", second, 2, "late")) == "STALE_TOKEN", "a read has raised the mark"
     assert reason(lambda: append(a, "pair", 1 << 63, 1, "x")) == "BAD_FIELD"
 
 
 @pytest.mark.parametrize("engine", ["embedded", "postgres"])
-def test_stale_writes_and_client_timeouts_produce_a_valid_history(request, engine):
+def test_stale_writes_and_client_timeouts_produce_a_valid_history(request, cluster, engine):
     """Holders write after their successors, time out and retry, and delete the data."""
     addresses = [request.getfixturevalue("embedded")] if engine == "embedded" else [it.address() for it in request.getfixturevalue("stores")]
-    stores = [store_rpc.StoreServiceStub(channel(address)) for address in addresses]
-    tokens, acknowledged, stale, unanswered = itertools.count(1), set(), set(), set()
+    stores = [stub(address) for address in addresses]
+    # From now on, the stores believe the proofs of new leases, also after their release. So only the marks refuse tokens.
+    [log_of(store, "first", cluster.acquire("first")) for store in stores]
+    turn, acknowledged, stale, unanswered = threading.Lock(), set(), set(), set()
     is_enough = lambda: min(len(acknowledged), len(stale), len(unanswered)) >= 200
     deadline = time.monotonic() + TIMEOUT
 
     def hold(seed):
         choose = random.Random(seed)
         while not is_enough() and time.monotonic() < deadline:
-            token = next(tokens)
+            with turn:
+                token = cluster.acquire("traps")
             for sequence in (1, 2, 3):
                 time.sleep(choose.random() * 0.01)
                 for timeout in (choose.choice([choose.random() * 0.002, TIMEOUT]), TIMEOUT):
@@ -523,20 +522,20 @@ def test_stale_writes_and_client_timeouts_produce_a_valid_history(request, engin
     with ThreadPoolExecutor(8) as threads:
         list(threads.map(hold, range(8)))
     assert is_enough(), (len(acknowledged), len(stale), len(unanswered))
-    last = next(tokens)
+    previous, last = cluster.acquire("traps"), cluster.acquire("traps")
     history = [tuple(map(int, write.split("."))) for write in log_of(stores[0], "traps", last).split()]
     assert history == sorted(set(history)), "a write was late, or was applied twice"
     assert acknowledged <= set(history), "an acknowledged write is lost"
     assert not (stale - unanswered) & set(history), "a refused write was applied"
     delete = store_pb.Mutation(delete=store_pb.Delete(key="log"))
-    stores[0].Write(store_pb.WriteRequest(resource="traps", token=last, sequence=1, mutations=[delete]), timeout=TIMEOUT)
-    assert reason(lambda: append(stores[-1], "traps", last - 1, 1, "late")) == "STALE_TOKEN", "the mark must outlive the data"
+    stores[0].Write(store_pb.WriteRequest(**fenced("traps", last), sequence=1, mutations=[delete]), timeout=TIMEOUT)
+    assert reason(lambda: append(stores[-1], "traps", previous, 1, "late")) == "STALE_TOKEN", "the mark must outlive the data"
 
 
 def test_the_cli_uses_a_list_of_stores_and_refuses_two_databases(stores, embedded, cluster):
     first, second = stores
     use = lambda stores, *arguments: cluster.attempt("--store", ",".join(stores), *arguments)
-    put = ["data", "put", "list", "k", "v", "--token", "5"]
+    put = ["data", "put", "list", "k", "v", "--token", cluster.acquire("list")]
     assert use(["127.0.0.1:1", first.address(), second.address()], *put).returncode == 0
     mixed = use([first.address(), embedded], *put)
     assert mixed.returncode == 1 and "same database" in mixed.stderr, mixed
@@ -546,38 +545,38 @@ def test_the_cli_uses_a_list_of_stores_and_refuses_two_databases(stores, embedde
 
 def test_a_database_mismatch_is_detected_even_if_counting_rows_is_slow(primary, stores, embedded):
     with primary.connect() as slow:
-        slow.execute("lock table leasehold.value")
+        slow.execute("lock table leasehold.mark")
         command = [LEASEHOLD, "--store", f"{stores[0].address()},{embedded}", "data", "get", "list", "k"]
         assert "same database" in attempt(*command).stderr
 
 
-def test_an_operator_resets_a_mark_although_the_first_store_is_down(client):
-    store = store_rpc.StoreServiceStub(channel(client.store))
-    append(store, "forged", 1 << 62, 1, "x")
+def test_an_operator_resets_a_mark_although_the_first_store_is_down(primary, client):
+    primary.sql(f"select leasehold.fence('forged', {1 << 62})")
     client.run("--store", f"127.0.0.1:1,{client.store}", "data", "reset-mark", "forged")
-    assert store.Status(store_pb.StatusRequest(), timeout=TIMEOUT).highest_token < 1 << 62
+    assert status(stub(client.store)).highest_token < 1 << 62
 
 
-def test_a_database_copy_has_a_different_identity(directory, primary, stores):
+def test_a_database_copy_has_a_different_identity(primary, cluster, stores):
     primary.sql("create database copy")
     url = primary.url(database="copy")
     run(bin_directory() / "psql", "-q", url, input=run(bin_directory() / "pg_dump", primary.url()))
-    with replicas(directory, url) as [copy]:
+    with replicas(cluster, url) as [copy]:
         put = [LEASEHOLD, "--store", f"{stores[0].address()},{copy.address()}", "data", "put", "copied", "k", "v", "--token", "5"]
         assert "same database" in attempt(*put).stderr
 
 
-def test_a_frozen_store_does_not_keep_its_locks(primary, stores):
-    frozen, other = stores[0], stores[1].stub()
-    append(other, "frozen", 1, 1, "a")
+def test_a_frozen_store_does_not_keep_its_locks(primary, cluster, stores):
+    frozen, other, token = stores[0], stores[1].stub(), cluster.acquire("frozen")
+    append(other, "frozen", token, 1, "a")
+    log_of(frozen.stub(), "frozen", token)
     sessions = lambda state: primary.sql(f"select 1 from pg_stat_activity where application_name = 'leasehold store' and {state}")
     # The trigger blocks the store inside its transaction. Appends are written before the commit is sent.
     primary.sql(
         "create function slow() returns trigger language plpgsql as "
-        "$$ begin while not pg_try_advisory_xact_lock(1) loop perform pg_sleep(0.01); end loop; return null; end $$",
-        "create trigger slow before insert on leasehold.value execute function slow()",
+        "$$ begin while not pg_try_advisory_xact_lock(1) loop perform pg_sleep(0.01); end loop; return new; end $$",
+        "create trigger slow before insert on leasehold.value for each row when (new.resource = 'frozen') execute function slow()",
     )
-    writing = threading.Thread(target=lambda: reason(lambda: append(frozen.stub(), "frozen", 1, 2, "late")))
+    writing = threading.Thread(target=lambda: reason(lambda: append(frozen.stub(), "frozen", token, 2, "late")))
     try:
         with primary.connect() as gate:
             gate.execute("select pg_advisory_xact_lock(1)")
@@ -588,7 +587,7 @@ def test_a_frozen_store_does_not_keep_its_locks(primary, stores):
             os.waitid(os.P_PID, frozen.pid, os.WSTOPPED)
         wait_for(lambda: sessions("state = 'idle in transaction'"), "a transaction of the frozen store")
         wait_for(lambda: not sessions("state = 'idle in transaction'"), "the database to end it")
-        append(other, "frozen", 2, 1, "b")
+        append(other, "frozen", cluster.acquire("frozen"), 1, "b")
     finally:
         frozen.send_signal(signal.SIGCONT)
     writing.join()
@@ -596,9 +595,9 @@ def test_a_frozen_store_does_not_keep_its_locks(primary, stores):
     assert log_of(other, "frozen") == "ab"
 
 
-def test_a_write_without_a_sequence_waits_for_a_locked_resource(primary, stores):
+def test_a_write_without_a_sequence_waits_for_a_locked_resource(primary, cluster, stores):
     with primary.connect() as app:
-        app.execute("select leasehold.fence('locked', 1)")
+        fence(app, "locked", cluster.acquire("locked"))
         put = [
             LEASEHOLD,
             "--store",
@@ -613,40 +612,43 @@ def test_a_write_without_a_sequence_waits_for_a_locked_resource(primary, stores)
             "k",
             "v",
         ]
-        command = subprocess.Popen([*put, "--token", "2"], stderr=subprocess.PIPE, text=True)
+        command = subprocess.Popen([*put, "--token", str(cluster.acquire("locked"))], stderr=subprocess.PIPE, text=True)
         assert any("pg_stat_activity" in line for line in command.stderr), "it gave up before the store had answered"
     command.communicate()
     assert command.returncode == 0
 
 
-def test_an_application_transaction_blocks_only_its_own_resource(primary, store):
+def test_an_application_transaction_blocks_only_its_own_resource(primary, cluster, store):
     """`fence` and the store share the token, but not the sequence."""
     refusal = lambda resource, token: reason(lambda: append(store, resource, token, 1, "x"))
+    new, early, free = map(cluster.acquire, ["new", "free/early", "free"])
     with ThreadPoolExecutor(30) as threads, primary.connect() as app:
-        app.execute("select leasehold.fence('new', 1)")
-        crowd = [threads.submit(refusal, "new", 1) for _ in range(30)]
-        assert write_while_pending(crowd, lambda count: append(store, "free/early", 1, count, "x")) == ["DATABASE_UNAVAILABLE"] * 30
-    append(store, "shared", 49, 1, "")
+        fence(app, "new", new)
+        crowd = [threads.submit(refusal, "new", new) for _ in range(30)]
+        assert write_while_pending(crowd, lambda count: append(store, "free/early", early, count, "x")) == ["DATABASE_UNAVAILABLE"] * 30
+    append(store, "shared", cluster.acquire("shared"), 1, "")
     with ThreadPoolExecutor() as threads, primary.connect() as app:
-        app.execute("select leasehold.fence('shared', 50, 1)")
-        waiting = [threads.submit(refusal, "shared", 50)]
-        assert write_while_pending(waiting, lambda count: append(store, "free", 1, count, "x")) == ["DATABASE_UNAVAILABLE"]
-    assert append(store, "shared", 50, 1, "x").revision == 2
+        fence(app, "shared", first := cluster.acquire("shared"), 1)
+        waiting = [threads.submit(refusal, "shared", first)]
+        assert write_while_pending(waiting, lambda count: append(store, "free", free, count, "x")) == ["DATABASE_UNAVAILABLE"]
+    assert append(store, "shared", first, 1, "x").revision == 2
     with primary.connect() as app:
-        app.execute("select leasehold.fence('shared', 51)")
-    assert reason(lambda: append(store, "shared", 50, 2, "late")) == "STALE_TOKEN"
-    append(store, "shared", 52, 1, "y")
+        fence(app, "shared", second := cluster.acquire("shared"))
+    assert reason(lambda: append(store, "shared", first, 2, "late")) == "STALE_TOKEN"
+    append(store, "shared", cluster.acquire("shared"), 1, "y")
     with primary.connect() as app:
-        refused("LH001", lambda: fence(app, "shared", 51))
+        refused("LH001", lambda: fence(app, "shared", second))
 
 
-def test_a_busy_old_holder_does_not_starve_its_successor(primary, store):
+def test_a_busy_old_holder_does_not_starve_its_successor(primary, cluster, store):
     """The successor waits in the database's lock queue. By polling, it would rarely find the gap between two transactions."""
     queued = "select 1 from pg_stat_activity where application_name = 'leasehold store' and wait_event_type = 'Lock'"
-    write, read = lambda: append(store, name, 2, 1, "b"), lambda: log_of(store, name, token=2)
+    write, read = lambda: append(store, name, new, 1, "b"), lambda: log_of(store, name, new)
     for name, take_over in [("busy/write", write), ("busy/read", read), ("new/write", write), ("new/read", read)]:
+        token = cluster.acquire(name)
         if name.startswith("busy"):
-            append(store, name, 1, 1, "a")
+            append(store, name, token, 1, "a")
+        new = cluster.acquire(name)
 
         def succeeds():
             try:
@@ -656,66 +658,69 @@ def test_a_busy_old_holder_does_not_starve_its_successor(primary, store):
                 assert "pg_stat_activity" in error.details(), error
 
         with ThreadPoolExecutor() as threads, primary.connect() as old:
-            old.execute("select leasehold.fence(%s, 1)", (name,))
+            fence(old, name, token)
             successor = threads.submit(wait_for, succeeds, "the successor")
             wait_for(lambda: primary.sql(queued), "the store to wait for the mark")
             old.commit()
             successor.result()
-        assert reason(lambda: append(store, name, 1, 2, "late")) == "STALE_TOKEN"
+        assert reason(lambda: append(store, name, token, 2, "late")) == "STALE_TOKEN"
 
 
-def test_requests_for_a_busy_resource_share_commits_and_see_all_earlier_writes(primary, stores):
+def test_requests_for_a_busy_resource_share_commits_and_see_all_earlier_writes(primary, cluster, stores):
     """Each client appends its number, and reads with its token. In the end, the value is too long for a batched read."""
-    stores = [store.stub() for store in stores]
-    append(stores[0], "crowded", 1, 0, "")
+    stores, token = [store.stub() for store in stores], cluster.acquire("crowded")
+    append(stores[0], "crowded", token, 0, "")
     next_transaction = lambda: primary.sql("select pg_current_xact_id()::text::int8")[0][0]
 
     def work(number):
         store, text = stores[number % len(stores)], f"<{number:40}>"
-        append(store, "crowded", 1, 0, text)
-        assert text in log_of(store, "crowded", token=1), "a read has missed an acknowledged write"
+        append(store, "crowded", token, 0, text)
+        assert text in log_of(store, "crowded", token), "a read has missed an acknowledged write"
 
     with ThreadPoolExecutor(32) as threads:
         list(threads.map(work, range(300)))
         # The reads queue up while an application holds the resource.
         with primary.connect() as app:
-            app.execute("select leasehold.fence('crowded', 1)")
-            reads = [stores[0].Get.future(store_pb.GetRequest(resource="crowded", key=key, token=1)) for key in 50 * ["log", "none"]]
+            fence(app, "crowded", token)
+            reads = [stores[0].Get.future(store_pb.GetRequest(**fenced("crowded", token), key=key)) for key in 50 * ["log", "none"]]
             wait_for(lambda: primary.sql("select 1 from pg_stat_activity where wait_event_type = 'Lock'"), "the store to wait for the mark")
             before = next_transaction()
         assert [len(read.result().entry.value) for read in reads] == 50 * [300 * 42, 0]
         assert next_transaction() - before < 50, "each read had a commit of its own"
         list(threads.map(work, range(300, 450)))
-    assert len(log_of(stores[-1], "crowded", token=2)) == 450 * 42
+    assert len(log_of(stores[-1], "crowded", cluster.acquire("crowded"))) == 450 * 42
 
 
-def test_streamed_appends_to_a_large_value_are_applied_without_gaps(store):
-    append(store, "long", 1, 1, "x" * 1_000_000)
+def test_streamed_appends_to_a_large_value_are_applied_without_gaps(cluster, store):
+    token = cluster.acquire("long")
+    append(store, "long", token, 1, "x" * 1_000_000)
     mutation = store_pb.Mutation(append=store_pb.Append(key="log", value=b"12345"))
-    writes = [store_pb.WriteRequest(resource="long", token=1, sequence=number, mutations=[mutation]) for number in range(2, 1002)]
+    writes = [store_pb.WriteRequest(**fenced("long", token), sequence=number, mutations=[mutation]) for number in range(2, 1002)]
     answers = store.WriteStream(iter([store_pb.WriteStreamRequest(attempt=write.sequence, write=write) for write in writes]), timeout=TIMEOUT)
     assert [answer.written.revision for answer in answers] == list(range(2, 1002))
 
 
-def test_adopting_a_cluster_waits_for_older_transactions_and_blocks_no_write(primary, stores):
+def test_adopting_a_cluster_waits_for_older_transactions_and_blocks_no_write(primary, cluster, stores):
     first, second = stores[0].stub(), stores[1].stub()
+    late, floor = cluster.acquire("late"), cluster.acquire("free/adopt")
+    wait_until_idle(cluster, first)
     adopt = lambda: store_rpc.StoreAdminServiceStub(channel(stores[0].address())).Adopt(
-        store_pb.AdoptRequest(cluster_id="next", first_token=1000), timeout=TIMEOUT
+        store_pb.AdoptRequest(cluster_id=cluster.id, first_token=floor), timeout=TIMEOUT
     )
     with ThreadPoolExecutor() as threads, primary.connect() as app:
-        app.execute("select leasehold.fence('adopted', 1)")
+        fence(app, "late", late)
         adopting = [threads.submit(reason, adopt)]
-        wait_for(lambda: primary.sql("select last_value from leasehold.floor") == [(1000,)], "the new floor")
-        write = lambda count: append([first, second][count % 2], "free/adopt", 1000, count, "x")
+        wait_for(lambda: primary.sql("select last_value from leasehold.floor") == [(floor,)], "the new floor")
+        write = lambda count: append([first, second][count % 2], "free/adopt", floor, count, "x")
         assert write_while_pending(adopting, write) == ["DATABASE_UNAVAILABLE"]
-    adopt()
-    assert reason(lambda: append(second, "late", 999, 1, "x")) == "BELOW_FLOOR"
+    retried(adopt)
+    assert reason(lambda: append(second, "late", late, 1, "x")) == "BELOW_FLOOR"
 
 
-def test_writes_are_acknowledged_only_after_replication_to_a_standby(primary, standby, stores):
+def test_writes_are_acknowledged_only_after_replication_to_a_standby(primary, standby, cluster, stores):
     """A naive store would acknowledge a retried write that is visible but not yet replicated."""
     stores = {"repeated": stores[0].stub(), "read": stores[1].stub()}
-    answers = {}
+    answers, tokens = {}, {name: cluster.acquire(name) for name in stores}
 
     def call(name, work):
         def record():
@@ -732,9 +737,9 @@ def test_writes_are_acknowledged_only_after_replication_to_a_standby(primary, st
         waiting = primary.waiting_commits()
         return len(waiting) == 2 and waiting
 
-    [append(store, name, 1, 1, "a") for name, store in stores.items()]
+    [append(store, name, tokens[name], 1, "a") for name, store in stores.items()]
     with standby.frozen():
-        first = [call(name, lambda name=name, store=store: append(store, name, 1, 2, "b")) for name, store in stores.items()]
+        first = [call(name, lambda name=name, store=store: append(store, name, tokens[name], 2, "b")) for name, store in stores.items()]
         # An administrator can cancel a waiting commit, and so can a driver that cancels slow queries.
         for pid in wait_for(two_commits_wait, "commits that wait for the standby"):
             primary.sql(f"select pg_cancel_backend({pid})")
@@ -743,8 +748,8 @@ def test_writes_are_acknowledged_only_after_replication_to_a_standby(primary, st
         answers.clear()
         assert [log_of(store, name) for name, store in stores.items()] == ["ab", "ab"], "visible to reads without a token, which go on"
         again = [
-            call("repeated", lambda: append(stores["repeated"], "repeated", 1, 2, "b")),
-            call("read", lambda: log_of(stores["read"], "read", token=1)),
+            call("repeated", lambda: append(stores["repeated"], "repeated", tokens["repeated"], 2, "b")),
+            call("read", lambda: log_of(stores["read"], "read", tokens["read"])),
         ]
         wait_for(two_commits_wait, "answers that wait for the standby")
         assert not answers, answers
@@ -752,16 +757,19 @@ def test_writes_are_acknowledged_only_after_replication_to_a_standby(primary, st
     assert answers["read"] == "ab" and answers["repeated"].revision == 2, answers
 
 
-def test_a_write_is_not_acknowledged_when_an_operator_turns_the_standby_off(primary, standby, store):
+def test_a_write_is_not_acknowledged_when_an_operator_turns_the_standby_off(primary, standby, cluster, store):
+    token = cluster.acquire("turned-off")
+    log_of(store, "turned-off", token)
     with ThreadPoolExecutor() as threads, standby.frozen():
-        answer = threads.submit(reason, lambda: append(store, "turned-off", 5000, 1, "a"))
+        answer = threads.submit(reason, lambda: append(store, "turned-off", token, 1, "a"))
         wait_for(lambda: primary.waiting_commits(), "a commit that waits for the standby")
         primary.set_standby_names("")
         assert answer.result() == "OUTCOME_UNKNOWN"
     primary.set_standby_names("*")
 
 
-def test_a_retried_cluster_adoption_waits_for_replication(primary, standby, stores):
+def test_a_retried_cluster_adoption_waits_for_replication(primary, standby, cluster, store, stores):
+    wait_until_idle(cluster, store)
     admin = store_rpc.StoreAdminServiceStub(channel(stores[0].address()))
     adopt = lambda: admin.Adopt(store_pb.AdoptRequest(cluster_id="third", first_token=2000), timeout=TIMEOUT)
     with ThreadPoolExecutor() as threads, standby.frozen():
@@ -773,12 +781,14 @@ def test_a_retried_cluster_adoption_waits_for_replication(primary, standby, stor
     adopt()
 
 
-def test_acknowledged_writes_survive_a_primary_failure(primary, standby, stores):
+def test_acknowledged_writes_survive_a_primary_failure(primary, standby, cluster, stores):
     """32 writers continue through the failover, half of them with the fence in their own transactions. Old holders write late."""
     url = primary.url("postgres", standby)
     written, accepted, stopping = [0] * 32, [], threading.Event()
     stubs = [replica.stub() for replica in stores]
     primary.sql("create table log (id bigserial, writer int, number int)")
+    [log_of(store, "woken", cluster.acquire("woken")) for store in stubs]
+    tokens = [[cluster.acquire(f"log/{writer}") for _ in range(2)] for writer in range(32)]
 
     def through_a_store(writer):
         yield lambda token, number: append(stubs[(writer + number) % 2], f"log/{writer}", token, number, f"{number} ", timeout=5)
@@ -791,20 +801,21 @@ def test_acknowledged_writes_survive_a_primary_failure(primary, standby, stores)
 
             def insert(token, number):
                 with app.transaction():
-                    if app.execute("select leasehold.fence(%s, %s, %s)", (f"sql/{writer}", token, number)).fetchone()[0]:
+                    if fence(app, f"log/{writer}", token, number):
                         app.execute("insert into log (writer, number) values (%s, %s)", (writer, number))
 
             yield insert
 
     def keep_writing(writer):
+        old, successor = tokens[writer]
         while not stopping.is_set():
             try:
                 for write in [through_a_store, with_the_fence][writer % 2](writer):
                     while not stopping.is_set():
-                        write(SUCCESSOR, written[writer] + 1)
+                        write(successor, written[writer] + 1)
                         written[writer] += 1
                         try:
-                            write(SUCCESSOR - 1, written[writer] + 1)
+                            write(old, written[writer] + 1)
                             accepted.append(writer)
                         except (grpc.RpcError, psycopg.Error):
                             pass
@@ -822,8 +833,8 @@ def test_acknowledged_writes_survive_a_primary_failure(primary, standby, stores)
         add_standby(standby, "successor")
         wait_for(lambda: progress(before, range(0, 32, 2)), "writes through the stores after the failover")
     # Then the old primary resumes, and still acts as the primary.
-    with replicas(primary.directory, url) as [late]:
-        append(late.stub(), "woken", SUCCESSOR, 1, "new")
+    with replicas(cluster, url) as [late]:
+        append(late.stub(), "woken", cluster.acquire("woken"), 1, "new")
         assert [log_of(store, "woken") for store in stubs] == ["new", "new"]
     primary.signal(signal.SIGKILL)
     wait_for(lambda: progress(before), "writes of all after the failover")

@@ -277,15 +277,15 @@ class Client:
 
 
 class Cluster(Client):
-    """Three nodes that are initialised and have a leader. `settings` is added to the config of each node."""
+    """Nodes that are initialised and have a leader. `settings` is added to the config of each node."""
 
-    def __init__(self, directory, binary=LEASEHOLD, settings="", with_store=False):
+    def __init__(self, directory, binary=LEASEHOLD, settings="", with_store=False, size=3):
         self.directory, self.settings = directory, settings
-        self.nodes = [self.new_node(f"node-{number}").start(binary) for number in (1, 2, 3)]
+        self.nodes = [self.new_node(f"node-{number}").start(binary) for number in range(1, size + 1)]
         endpoints = [node.address for node in self.nodes]
         self.stores = [Daemon(directory, "store", "store", "").start(binary, LEASEHOLD_ENDPOINTS=",".join(endpoints))] if with_store else []
         super().__init__(endpoints, self.stores[0].address if with_store else None, binary)
-        self.run("cluster", "--timeout", f"{TIMEOUT}s", "init", "--skip-wait", "--grace-period=0s", *self.endpoints)
+        self.run("cluster", "--timeout", f"{TIMEOUT}s", "init", "--skip-wait", "--grace-period=0s", *["--single"] * (size == 1), *self.endpoints)
         wait_for(lambda: self.attempt("status").returncode == 0, "a cluster that serves", *self.processes)
 
     @property
