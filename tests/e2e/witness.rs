@@ -57,7 +57,9 @@ impl Site {
     /// The reasons of the findings of `leasehold status`.
     fn findings(&self, store: &Daemon) -> Vec<String> {
         let output = self.command(store, "status").output().unwrap();
-        let status: Value = serde_json::from_slice(&output.stdout).unwrap();
+        // An error follows if the cluster is not healthy.
+        let mut values = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<Value>();
+        let status = values.next().unwrap().unwrap();
         let findings = status["findings"].as_array().unwrap().iter();
         findings.map(|it| it["reason"].as_str().unwrap().to_owned()).collect()
     }

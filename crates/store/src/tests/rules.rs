@@ -52,8 +52,8 @@ fn fencing_applies_equally_to_every_operation() {
     let (backend, mut store) = new_store();
     apply(&mut store, from_cluster("home", write("r", 34, 1, [put("k", "v")]))).expect("accepted");
     apply(&mut store, write("r", 34, 5, [put("k", "value")])).expect("accepted");
-    let before = contents(&store);
     let refuse = |store: &mut Storage, verb: &str, request: Request, reason: &str| {
+        let before = contents(store);
         let refusal = apply(store, request).expect_err(verb);
         assert_eq!(refusal.reason(), reason, "{verb}");
         assert_eq!(contents(store), before, "{verb} changed something");
@@ -80,6 +80,7 @@ fn fencing_applies_equally_to_every_operation() {
     store.close().expect("closes");
     let with_floor = Options { floor: Floor::new(100), ..options() };
     let mut store = open(&backend, &with_floor).expect("opens");
+    assert!(contents(&store).revision > 1 << 40, "a raised floor skips revisions");
     for (verb, request) in every_operation("r", 99, 9).into_iter().chain([("read", raise("r", 99))])
     {
         refuse(&mut store, verb, request, "BELOW_FLOOR");

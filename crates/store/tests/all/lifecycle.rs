@@ -18,7 +18,7 @@ async fn store_state_survives_a_restart() {
     let first = store.client.write(request.clone()).await.expect("accepted").into_inner();
     let status =
         store.client.status(pb::StatusRequest::default()).await.expect("answers").into_inner();
-    let database_id = status.database_id;
+    let pb::StatusResponse { database_id, counter_id, .. } = status;
     store.stop().await.expect("stops");
     let mut store = start(config(&dir)).await;
     let again = store.client.write(request).await.expect("is remembered").into_inner();
@@ -35,11 +35,13 @@ async fn store_state_survives_a_restart() {
         resources: 1,
         keys: 1,
         highest_token: 7,
-        database_id: status.database_id,
+        database_id,
+        counter_id,
+        counter_count: status.counter_count,
         ..pb::StatusResponse::default()
     };
     assert_eq!(status, expected);
-    assert_eq!(status.database_id, database_id, "it is the same database");
+    assert!(status.counter_count > 0, "the store has covered its write before it stopped");
     store.stop().await.expect("stops");
 }
 
