@@ -280,7 +280,7 @@ def waiting_suites(seed):
         Suite("postgresql", "pytest tests/e2e/postgresql -n 8", gate=True, tools="postgresql pgbouncer openssl ps"),
         Suite("files", files, f"{files} --long", tools="seaweedfs"),
         Suite("databases", "pytest tests/e2e/test_databases.py", tools="databases"),
-        Suite("upgrade", "pytest tests/e2e/test_upgrade.py"),
+        Suite("upgrade", "pytest tests/e2e/test_upgrade.py", tools="postgresql", needs=("tests/build-previous-release",)),
         Suite("fixtures", "pytest tests/fixtures", gate=True, tools="postgresql"),
         Suite(
             "soak",

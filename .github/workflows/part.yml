@@ -19,7 +19,8 @@ jobs:
       RUSTUP_TOOLCHAIN: 1.95.0
     steps:
       - uses: actions/checkout@v5
-        with: { persist-credentials: false }
+        # The suite `upgrade` builds the previous release from the history.
+        with: { persist-credentials: false, fetch-depth: 0 }
       - uses: mamba-org/setup-micromamba@v2
         with: { init-shell: none }
       - uses: actions/cache@v4
@@ -30,6 +31,7 @@ jobs:
             target/debug
             target/release
             target/platforms
+            target/previous-release
             clients/python/target
       - name: Prepare the runner
         run: |
