@@ -157,4 +157,11 @@ impl RefusalDetails {
     pub fn because(reason: &str) -> Self {
         Self { reason: reason.to_owned(), ..Self::default() }
     }
+
+    /// Whether a store has refused `token` only because its cluster knows no such lease. The
+    /// response then has a mark, but none above the token.
+    pub fn is_unconfirmed(&self, token: Token) -> bool {
+        let has_mark = self.mark_token.is_some() || self.mark_sequence.is_some();
+        self.reason == "STALE_TOKEN" && has_mark && self.mark_token <= Some(token)
+    }
 }

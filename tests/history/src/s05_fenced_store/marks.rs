@@ -59,6 +59,7 @@ pub(super) fn check(index: &IndexedHistory<'_>) -> Vec<Violation> {
             OutcomeKind::Refused => {
                 let sequence = under_token[&(one.place, one.token)].before(after(one));
                 violations.extend(check_refusal(one, &sent, sequence));
+                violations.extend(check_unconfirmed(one, index));
             }
             OutcomeKind::Unknown => {}
         }
@@ -122,6 +123,7 @@ fn check_refusal(
     let refused = one.refused?;
     let by_then = sent.get(&one.place)?.before(after(one));
     let justified = match refused.reason.as_str() {
+        _ if refused.is_unconfirmed(one.token) => true,
         "STALE_TOKEN" => by_then.is_some_and(|(token, _, _)| {
             token > one.token
                 && refused.mark_token.is_none_or(|mark| mark > one.token && mark <= token)
@@ -135,6 +137,18 @@ fn check_refusal(
             one.place.1, one.token, one.sequence, refused.reason
         );
         violation(&[one.line], message)
+    })
+}
+
+/// Reports a token that was refused as not held, although its lease was live during the whole call.
+fn check_unconfirmed(one: &FencedCall<'_>, index: &IndexedHistory<'_>) -> Option<Violation> {
+    one.refused.filter(|refused| refused.is_unconfirmed(one.token))?;
+    let grant = index.grants.get(&one.token).filter(|grant| grant.resource == one.place.1)?;
+    let (alive_ns, line) = index.lease_times.get(&one.token)?.alive?;
+    (grant.known_ns < one.span.invoked_ns && one.span.answered_ns < alive_ns).then(|| {
+        let message =
+            format!("{} refused token {} as not held during its lease", one.place.1, one.token);
+        violation(&[one.line, line], message)
     })
 }
 

@@ -3,7 +3,8 @@
 //! - (a) In the order of the resource's revisions, the accepted tokens of a resource never
 //!   decrease.
 //! - (b) After a token was accepted, no smaller token that is sent later is accepted.
-//! - (c) If a request is refused as stale, a larger token or sequence was sent before.
+//! - (c) If a request is refused as stale, a larger token or sequence was sent before. If the
+//!   refusal's mark is not above the token, the token's lease was not live instead.
 //! - (d) A token is accepted only on the resource for which it was granted.
 //! - (e) An acknowledged write stays until a later write replaces it.
 //! - (f) A read with a token finds every accepted write of a smaller token, and none of a larger

@@ -14,6 +14,7 @@ pub fn all() -> Vec<Mutation> {
         of("a stale write is accepted", P::S5FencedStore, accept_stale),
         of("a late duplicate is accepted", P::S5FencedStore, accept_late_duplicate),
         of("a valid write is refused", P::S5FencedStore, refuse_valid_write),
+        of("the token of a live lease is refused as not held", P::S5FencedStore, deny_live_lease),
         of("a token is accepted on another resource", P::S5FencedStore, wrong_resource),
         of("an acknowledged write is lost", P::S5FencedStore, lose_key),
         of("an older value comes back", P::S5FencedStore, old_value),
@@ -95,6 +96,31 @@ fn refuse_valid_write(records: &mut Vec<Record>, random: &mut fastrand::Rng) -> 
     if let Record::Write(write) = &mut records[at] {
         write.outcome = Outcome::Refused(RefusalDetails::because("STALE_TOKEN"));
     }
+    true
+}
+
+/// Adds a read between two successful renewals of a lease, and refuses it with an empty mark.
+fn deny_live_lease(records: &mut Vec<Record>, random: &mut fastrand::Rng) -> bool {
+    let renewals = Vec::from_iter(records.iter().filter_map(|record| match record {
+        Record::Renew(renew) => Some((renew.outcome.ok()?.token?, renew.clone())),
+        _ => None,
+    }));
+    let places = pairs(&renewals, &renewals, |(token, first), (other, second)| {
+        token == other && first.answered_ns.is_some_and(|at| at + 2 < second.invoked_ns)
+    });
+    let Some(((token, _), (_, second))) = pick(places, random) else { return false };
+    let empty_mark =
+        RefusalDetails { mark_sequence: Some(0), ..RefusalDetails::because("STALE_TOKEN") };
+    records.push(Record::Read(Read {
+        client: second.client,
+        store: String::new(),
+        resource: second.resource,
+        key: "ids".into(),
+        token: Some(token),
+        invoked_ns: second.invoked_ns - 2,
+        answered_ns: Some(second.invoked_ns - 1),
+        outcome: Outcome::Refused(empty_mark),
+    }));
     true
 }
 
