@@ -3,8 +3,12 @@
 //! An increment reads the count. Then one atomic write stores the next count and appends the
 //! increment's id to a log. So a lost increment shows both as a wrong count and as a missing id.
 
-use leasehold_client::{Entry, Error, FencedStore, LeaseGuard, Mutation, StoreClient, WriteResult};
-use leasehold_types::{FencingToken, StoreRefusal};
+use std::time::Duration;
+
+use leasehold_client::{
+    Client, Entry, Error, FencedStore, LeaseGuard, Mutation, StoreClient, WriteResult,
+};
+use leasehold_types::{Fault, StoreRefusal};
 
 use super::Outcome;
 use super::journal::Journal;
@@ -15,6 +19,8 @@ const COUNT: &str = "count";
 const LOG: &str = "log/";
 /// The number of increment ids in one key of the log. Short values keep appends cheap.
 const IDS_PER_KEY: u64 = 64;
+/// The ttl of the lease for one unfenced write, and how long the write waits for that lease.
+const WRITE_LEASE_TTL: Duration = Duration::from_secs(2);
 
 /// How a worker writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,13 +30,17 @@ pub(super) enum WriteMode {
     /// Writes with an explicit token and sequence number, like a client without the library. The
     /// store must refuse stale writes.
     Explicit,
-    /// All workers write with the same token, so that the store refuses nothing.
+    /// Reads without a token, and takes a second lease for each write. The store then accepts a late
+    /// write, because its token is new.
     Unfenced,
 }
 
 /// Increments a counter under one lease.
 pub(super) struct Incrementer<'a> {
     pub(super) journal: &'a Journal,
+    pub(super) client: &'a Client,
+    /// The counter's resource. Unless the mode is unfenced, it is also that of the lease.
+    pub(super) resource: &'a str,
     pub(super) store_name: String,
     pub(super) store: &'a StoreClient,
     pub(super) fenced: FencedStore,
@@ -77,7 +87,7 @@ impl Incrementer<'_> {
         let mut call = line::Read {
             client: self.journal.client(),
             store: self.store_name.clone(),
-            resource: self.guard.resource().to_owned(),
+            resource: self.resource.to_owned(),
             key: COUNT.to_owned(),
             token: token.map(Token::from),
             invoked_ns: self.journal.begin(),
@@ -88,7 +98,7 @@ impl Incrementer<'_> {
         let answer = match self.mode {
             WriteMode::Library => self.fenced.get(COUNT).await,
             WriteMode::Explicit | WriteMode::Unfenced => {
-                let got = self.store.get(self.guard.resource(), COUNT, token).await;
+                let got = self.store.get(self.resource, COUNT, token).await;
                 got.map(|got| got.entry)
             }
         };
@@ -109,7 +119,7 @@ impl Incrementer<'_> {
         let mut call = line::Write {
             client: self.journal.client(),
             store: self.store_name.clone(),
-            resource: self.guard.resource().to_owned(),
+            resource: self.resource.to_owned(),
             token: self.guard.token().into(),
             sequence: self.writes,
             mutations: vec![
@@ -122,7 +132,7 @@ impl Incrementer<'_> {
         };
         let mut increment = line::Increment {
             client: self.journal.client(),
-            counter: self.guard.resource().to_owned(),
+            counter: self.resource.to_owned(),
             id: id.to_owned(),
             invoked_ns,
             answered_ns: None,
@@ -147,16 +157,16 @@ impl Incrementer<'_> {
     }
 
     async fn send(&self, mutations: Vec<Mutation>) -> Result<WriteResult, Error> {
-        let resource = self.guard.resource();
         match self.mode {
             WriteMode::Library => self.fenced.write(mutations).await,
             WriteMode::Explicit => {
                 let token = self.guard.token();
-                self.store.write_with(resource, token, self.writes, mutations).await
+                self.store.write_with(self.resource, token, self.writes, mutations).await
             }
             WriteMode::Unfenced => {
-                let token = FencingToken::new(1).expect("1 is a token");
-                self.store.write_with(resource, token, 0, mutations).await
+                let acquire = self.client.acquire(self.resource).ttl(WRITE_LEASE_TTL);
+                let lease = acquire.wait(WRITE_LEASE_TTL).await?;
+                self.store.fenced(&lease).write(mutations).await
             }
         }
     }
@@ -211,7 +221,12 @@ pub(super) fn answered<T, A>(
             })
         }
         Err(Error::Store(no)) => Answer::Refused(RefusalDetails::because(no.reason())),
-        Err(Error::Lost(_)) => Answer::Refused(RefusalDetails::because("NOT_SENT")),
+        Err(Error::Lost(_) | Error::Refused(_) | Error::WaitOver(_)) => {
+            Answer::Refused(RefusalDetails::because("NOT_SENT"))
+        }
+        Err(Error::Fault(Fault::ClusterUnavailable { .. })) => {
+            Answer::Refused(RefusalDetails::because("CLUSTER_UNAVAILABLE"))
+        }
         Err(Error::Fault(fault)) if fault.surely_not_applied() => {
             Answer::Refused(RefusalDetails::because("NOT_APPLIED"))
         }

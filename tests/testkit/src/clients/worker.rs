@@ -240,7 +240,11 @@ impl Worker {
         number: u64,
         times: u32,
     ) -> Outcome<u32> {
-        let (resource, store) = self.place(mode, number);
+        let (counter, store) = self.place(mode, number);
+        let resource = match mode {
+            WriteMode::Unfenced => format!("{counter}/lock"),
+            WriteMode::Library | WriteMode::Explicit => counter.clone(),
+        };
         let Some(guard) = self.acquire(&resource, ClaimOptions::default()).await? else {
             return Ok(0);
         };
@@ -248,6 +252,8 @@ impl Worker {
         let fenced = self.stores[store].fenced(&guard);
         let mut incrementer = Incrementer {
             journal: &self.journal,
+            client: &self.client,
+            resource: &counter,
             store_name: format!("store-{}", store + 1),
             store: &self.stores[store],
             fenced,
