@@ -105,6 +105,17 @@ def cpu_bound_suites(seed, profile):
         "torn_tails_cut": 1,  # typically 3 or 4
         "denials_on_open_streams": 1_000,
         "bad_proofs_refused": 1_000,
+        "token_skips": 300,
+        "proof_keys_rotated": 50,
+        "too_large_tokens_refused": 200,
+        "other_resource_tokens_refused": 200,
+        "shared_writes_refused": 200,
+        "forgeries_with_proof_refused": 300,
+        "forgeries_without_proof_refused": 300,
+        "store_rollbacks": 20,
+        "clones_started": 10,
+        "adoptions": 15,
+        "cluster_rollbacks": 40,
     }
     # A third of the seeds must reach a fifth of each count, because rare events are not spread evenly.
     per_sweep = {"seeds": sweep} | {counter: least / 5 if profile == "debug" else least for counter, least in per_120_seeds.items()}
@@ -114,7 +125,7 @@ def cpu_bound_suites(seed, profile):
         sim("replay", f"meta --seeds 0..{replays}", f"meta {seeds(50)}", {"replayed_seeds": replays}, gate=True),
         sim("damage", "damage --depth sample", f"damage --seed {seed}", {"corruptions": 2_000, "power_cuts": 300, "planted_bugs_noticed": 7}),
         sim("sim-load", None, "load", {"load_tests": 7}),
-        sim("sim-mutations", "mutations --seeds 0..300", None, {"planted_bugs_noticed": 30}),
+        sim("sim-mutations", "mutations --seeds 0..300", None, {"planted_bugs_noticed": 39}),
         # Uses the same features as the main build, to avoid rebuilding libraries.
         Suite("tools", f"cargo test --locked --release {TOOLS} --test '*'"),
         # Without optimisation, because each of these programs would take minutes to link.

@@ -121,6 +121,17 @@ fn to_json(stats: &Stats, failures: u64, took: Duration) -> serde_json::Value {
         "withdrawals_under_waiting_claims": stats.of("permissions revoked during waiting claims"),
         "bad_proofs_refused": stats.of("bad proofs refused"),
         "foreign_tokens_refused": stats.of("tokens of others refused"),
+        "token_skips": stats.of("token skips"),
+        "proof_keys_rotated": stats.of("proof keys rotated"),
+        "too_large_tokens_refused": stats.of("too large tokens refused"),
+        "other_resource_tokens_refused": stats.of("tokens of another resource refused"),
+        "shared_writes_refused": stats.of("shared tokens refused in a write"),
+        "forgeries_with_proof_refused": stats.of("forgeries with a proof refused"),
+        "forgeries_without_proof_refused": stats.of("forgeries without a proof refused"),
+        "store_rollbacks": stats.of("store rollbacks"),
+        "clones_started": stats.of("clones started"),
+        "adoptions": stats.of("adoptions"),
+        "cluster_rollbacks": stats.of("cluster rollbacks"),
         "failures": failures,
     })
 }

@@ -94,7 +94,7 @@ impl SimConnector {
 
 fn parse_host(host: &str) -> Host {
     let node = host.strip_prefix("client-").and_then(|number| number.parse().ok());
-    node.map_or(Host::Store, Host::Node)
+    node.map_or(if host == "clone" { Host::StoreClone } else { Host::Store }, Host::Node)
 }
 
 fn refused() -> Status {
@@ -245,7 +245,7 @@ where
     let mut request = http::Request::from_parts(head, Body::new(body));
     let caller = match from {
         Host::Client(id) => Caller::from_number(id),
-        Host::Node(_) | Host::Store => Caller::NODE,
+        Host::Node(_) | Host::Store | Host::StoreClone => Caller::NODE,
     };
     let source = Source { caller, connection };
     request.extensions_mut().insert(match &interceptor {

@@ -43,8 +43,10 @@ pub(crate) struct ProcessConfig {
     pub(crate) rng: fastrand::Rng,
     pub(crate) workload: WorkloadConfig,
     pub(crate) workers: u64,
-    /// Whether an operator revokes leases, and raises the floor of the store above them.
+    /// Whether an operator revokes leases, and replaces the key for proofs.
     pub(crate) has_interventions: bool,
+    /// Whether that operator also raises the floor of the store above live leases.
+    pub(crate) raises_floors: bool,
     pub(crate) progress: Arc<RunPhase>,
 }
 
@@ -55,6 +57,8 @@ pub(crate) struct RunPhase {
     pub(crate) faults_are_over: AtomicBool,
     /// Once set, each application exits after its current iteration.
     pub(crate) is_ending: Arc<AtomicBool>,
+    /// Whether a clone of the store is running.
+    pub(crate) has_clone: AtomicBool,
 }
 
 /// Runs the applications of a client.
@@ -74,6 +78,7 @@ pub(crate) async fn run(boot: ProcessConfig) {
                 leases: leases.clone(),
                 store: store.clone(),
                 reporter: reporter.clone(),
+                raises_floors: boot.raises_floors,
             };
             drop(ProcessRuntime::spawn(operator.run(rng.fork(), boot.progress.clone())));
         }
@@ -156,6 +161,7 @@ struct Intervener {
     leases: Client,
     store: StoreClient,
     reporter: EventSender,
+    raises_floors: bool,
 }
 
 impl Intervener {
@@ -174,7 +180,14 @@ impl Intervener {
             let leases =
                 Vec::from_iter(leases.filter(|it| it.holder.as_str().starts_with("client-")));
             match rng.choice(leases) {
-                Some(_) if rng.u8(..6) == 0 => _ = self.raise_floor(next_token).await,
+                Some(_) if rng.u8(..6) == 0 && self.raises_floors => {
+                    _ = self.raise_floor(next_token).await;
+                }
+                Some(_) if rng.u8(..10) == 0 => {
+                    if self.admin.rotate_proof_key().await.is_ok() {
+                        self.reporter.emit(SimEvent::ProofKeyRotated);
+                    }
+                }
                 Some(ClaimAnswer { resource, state: ClaimState::Held { token }, .. }) => {
                     _ = self.admin.revoke(resource.as_str(), token, "a simulation").await;
                 }
@@ -211,7 +224,7 @@ pub(crate) fn lease_client(
     Client::new(lease_config(name, nodes, connector, clocks, ids)).expect("a valid config")
 }
 
-fn lease_config(
+pub(crate) fn lease_config(
     name: &str,
     nodes: u64,
     connector: &SimConnector,
@@ -233,8 +246,17 @@ fn lease_config(
 
 /// A client of the simulated store.
 pub(crate) fn store_client(connector: &SimConnector, ids: &Arc<dyn Random>) -> StoreClient {
+    store_client_at("store:1", connector, ids)
+}
+
+/// A client of the store or of its clone.
+pub(crate) fn store_client_at(
+    address: &str,
+    connector: &SimConnector,
+    ids: &Arc<dyn Random>,
+) -> StoreClient {
     let config = ClientConfig {
-        endpoints: vec!["store:1".to_owned()],
+        endpoints: vec![address.to_owned()],
         request_timeout: Duration::from_secs(4),
         random: ids.clone(),
         connector: Arc::new(connector.clone()),

@@ -2,7 +2,7 @@
 //!
 //! `MONOTONIC` and `RAW` each run at their own rate. While a machine is suspended, both stand
 //! still, and only `BOOTTIME` continues. While a virtual machine is frozen from outside, all three
-//! stand still. NTP slews `MONOTONIC` by up to 8 %.
+//! stand still. NTP slews `MONOTONIC` by up to 8 %. The wall clock has only a fixed error.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,10 +15,15 @@ use super::process::true_time;
 /// Parts per million by which a clock is fast. Negative if it is slow.
 pub(crate) type Ppm = i64;
 
+/// The Unix time at the start of each run.
+const WALL_START: Duration = Duration::from_secs(1_800_000_000);
+
 /// The clocks of one machine. Clones share one state.
 #[derive(Clone, Debug)]
 pub(crate) struct MachineClocks {
     state: Arc<Mutex<State>>,
+    /// By how much the wall clock is ahead. `None` if it stands still, which is a planted bug.
+    wall_ahead: Option<Duration>,
 }
 
 #[derive(Debug)]
@@ -63,7 +68,12 @@ impl MachineClocks {
             frozen: false,
             counts_sleep,
         };
-        Self { state: Arc::new(Mutex::new(state)) }
+        Self { state: Arc::new(Mutex::new(state)), wall_ahead: Some(Duration::ZERO) }
+    }
+
+    /// Sets the wall clock ahead, or stops it with `None`.
+    pub(crate) fn with_wall_ahead(self, wall_ahead: Option<Duration>) -> Self {
+        Self { wall_ahead, ..self }
     }
 
     /// Changes the rate of `MONOTONIC`.
@@ -111,5 +121,10 @@ impl State {
 impl Clock for MachineClocks {
     fn read(&self) -> Reading {
         self.change(|_| {})
+    }
+
+    fn wall_clock_ms(&self) -> u64 {
+        let passed = self.wall_ahead.map_or(Duration::ZERO, |ahead| true_time() + ahead);
+        (WALL_START + passed).as_millis() as u64
     }
 }

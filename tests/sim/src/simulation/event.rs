@@ -8,7 +8,9 @@ use leasehold_raft::{Change, Node, NodeFailure, Role};
 use leasehold_types::{FencingToken, Revision};
 use tokio::sync::mpsc;
 
+use super::forger::Attempt;
 use super::log_on_disk::DurableEntry;
+use super::network::Host;
 use super::process::true_time;
 use leasehold_history::record::Record;
 
@@ -55,6 +57,34 @@ pub(crate) enum SimEvent {
     RaisingFloor { floor: u64 },
     /// The store has stopped because its disk failed.
     StoreFailed { why: String },
+    /// A store's process begins.
+    StoreStarted { host: Host },
+    /// The status of a store, at its start and then at intervals.
+    StoreState { host: Host, state: StoreSummary },
+    /// The stopped store got a snapshot of its disk.
+    StoreWentBack,
+    /// A second store is about to start on a snapshot of the first one's disk.
+    StoreCloned,
+    /// An operator begins to adopt the unbound store.
+    Adopting,
+    /// The store is bound, and the only one on its counter. From now on, it must stay bound.
+    StoreSettled,
+    /// All nodes were stopped, and got a snapshot of their disks.
+    ClusterWentBack,
+    /// An operator has replaced the key for proofs.
+    ProofKeyRotated,
+    /// A store has answered the forger.
+    Forged { attempt: Attempt, is_accepted: bool },
+}
+
+/// What the status of a store says about its binding.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct StoreSummary {
+    pub(crate) is_bound: bool,
+    pub(crate) floor: u64,
+    pub(crate) counter_id: u64,
+    /// The number of steps of the counter. The cluster knows all of them but the last.
+    pub(crate) count: u64,
 }
 
 /// Whether a node has stopped because it was removed from the cluster.

@@ -51,7 +51,7 @@ impl FaultFreeCluster {
         let boot = machine::ProcessConfig {
             pid,
             machine: id,
-            initialises: (id == 1).then_some(members),
+            initialises: (id == 1).then(|| members.into()),
             config,
             limits: self.limits.clone(),
             service_lag_max: Limits::default().feed_lag_max,

@@ -60,6 +60,15 @@ impl TraceHasher {
             }
             SimEvent::RaisingFloor { floor } => self.all([32, *floor]),
             SimEvent::StoreFailed { why } => self.text(22, why),
+            SimEvent::StoreStarted { .. }
+            | SimEvent::StoreState { .. }
+            | SimEvent::StoreWentBack
+            | SimEvent::StoreCloned
+            | SimEvent::Adopting
+            | SimEvent::StoreSettled
+            | SimEvent::ClusterWentBack
+            | SimEvent::ProofKeyRotated
+            | SimEvent::Forged { .. } => self.text(33, &format!("{sim_event:?}")),
             SimEvent::LogsOnDisk { index, logs } => {
                 self.all([25, *index]);
                 for (node, kept) in logs.iter().flatten() {

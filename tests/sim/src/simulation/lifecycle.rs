@@ -4,16 +4,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_client::internal::Random;
-use leasehold_core::Settings;
+use leasehold_core::{LeaseState, Settings};
 use leasehold_disk::{BootId, Disk, DiskId, RecordStream, StreamOptions};
-use leasehold_raft::{Execution, Limits, NodeConfig};
+use leasehold_raft::{ClusterInit, Execution, Limits, NodeConfig};
 
+use super::calls::SimConnector;
+use super::event::SimEvent;
+use super::fault_free::clocks;
 use super::lying_disk::LyingDisk;
 use super::members::{cluster_name, initial_members, member};
 use super::network::Host;
-use super::plan::{FaultClass, Mutation, Plan};
-use super::process;
+use super::plan::{FaultClass, Mutation, Plan, Rollback};
+use super::process::{self, Pid};
 use super::random::{self, RepeatingRandom, SeededRandom};
+use super::store::StoreFile;
 use super::world::{Machine, PowerCut, World};
 use super::{client, machine, store};
 use leasehold_testkit::clients::WorkloadConfig;
@@ -22,8 +26,7 @@ impl World {
     pub(crate) fn start_node(&mut self, id: u64) {
         // Machine 1 tries to initialise the cluster at each start, until the cluster has had a
         // leader.
-        let initialises = (id == 1 && self.leaderships() == 0)
-            .then(|| initial_members(self.plan.initial_members));
+        let initialises = (id == 1 && self.leaderships() == 0).then(|| cluster_init(&self.plan));
         let (plan, reporter, network) = (&self.plan, self.reporter.clone(), self.network.clone());
         let Some(machine) = self.machines.get_mut(&id).filter(|machine| machine.pid.is_none())
         else {
@@ -78,24 +81,38 @@ impl World {
     }
 
     pub(crate) fn start_store(&mut self) {
-        if self.store.pid.is_some() {
-            return;
+        if self.store.pid.is_none() {
+            self.store.pid = Some(self.spawn_store(Host::Store, self.store.file.clone()));
+            self.set_sync(Host::Store);
         }
+    }
+
+    pub(crate) fn spawn_store(&mut self, host: Host, file: StoreFile) -> Pid {
         let pid = process::new_process();
-        self.store.pid = Some(pid);
+        let connector = SimConnector { network: self.network.clone(), from: host };
+        let random = SeededRandom::new(random::stream(self.plan.seed, &format!("store {pid:?}")));
+        let (nodes, random) = (self.plan.nodes, Arc::new(random) as _);
         let boot = store::ProcessConfig {
             pid,
-            file: self.store.file.clone(),
+            host,
+            file,
+            cluster: client::lease_config("store", nodes, &connector, &clocks(), &random),
             network: self.network.clone(),
             reporter: self.reporter.clone(),
             commit: process::SYNC,
             queue_max: self.plan.store_queue_max,
             mutation: self.plan.mutation,
             memory: self.store.memory.clone(),
-            cluster_id: self.store.cluster_id.clone(),
+            first_binding: self
+                .store
+                .status
+                .is_none()
+                .then(|| (self.store.cluster_id.clone(), self.plan.first_token())),
         };
+        self.reporter.emit(SimEvent::StoreStarted { host });
         process::spawn_in(pid, store::run(boot));
-        self.set_sync(Host::Store);
+        self.network.clear_dns_cache(host);
+        pid
     }
 
     pub(crate) fn kill_store(&mut self) {
@@ -134,6 +151,8 @@ impl World {
             workload: workload(plan),
             workers: plan.jobs,
             has_interventions: plan.slow.is_none() && plan.mutation.is_none(),
+            // The raw call leaves the old counter unretired, so an older copy would stay bound.
+            raises_floors: plan.rollback != Some(Rollback::Store),
             progress: self.progress.clone(),
         };
         process::spawn_in(pid, client::run(boot));
@@ -179,6 +198,20 @@ fn workload(plan: &Plan) -> WorkloadConfig {
     }
 }
 
+fn cluster_init(plan: &Plan) -> ClusterInit {
+    let state = LeaseState::after_lost_cluster(settings(plan), plan.first_token(), 0);
+    ClusterInit { state: Some(state), ..initial_members(plan.initial_members).into() }
+}
+
+fn settings(plan: &Plan) -> Settings {
+    match plan.mutation {
+        Some(Mutation::EndedIdsStay) => {
+            Settings { request_id_retention_ms: 3_600_000, ..plan.settings.clone() }
+        }
+        _ => plan.settings.clone(),
+    }
+}
+
 fn node_config(plan: &Plan, id: u64, disk_id: DiskId) -> NodeConfig {
     let own = member(id, disk_id);
     NodeConfig {
@@ -190,11 +223,6 @@ fn node_config(plan: &Plan, id: u64, disk_id: DiskId) -> NodeConfig {
         limits: plan.limits.clone(),
         snapshots: plan.snapshots.clone(),
         execution: Execution::Tasks { sync: process::SYNC },
-        settings: match plan.mutation {
-            Some(Mutation::EndedIdsStay) => {
-                Settings { request_id_retention_ms: 3_600_000, ..plan.settings.clone() }
-            }
-            _ => plan.settings.clone(),
-        },
+        settings: settings(plan),
     }
 }

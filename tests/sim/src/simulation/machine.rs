@@ -10,7 +10,7 @@ use leasehold_core::{Answer, Command, LeaseState};
 use leasehold_disk::{BootId, Disk, DiskId, Identity};
 use leasehold_host::{LogConfig, LogFormat, PortSecurity, Protection};
 use leasehold_raft::transport::PeerHandler;
-use leasehold_raft::{AsyncRuntime, Change, Member, Node, NodeConfig, Role, Runtime};
+use leasehold_raft::{AsyncRuntime, Change, ClusterInit, Node, NodeConfig, Role, Runtime};
 use leasehold_server::{Config, NodeLimits, TimingSection, lease_service};
 use leasehold_types::{Caller, Renew, RequestId, Source};
 use tokio::sync::broadcast::error::RecvError;
@@ -36,8 +36,8 @@ pub(crate) struct ProcessConfig {
     pub(crate) pid: Pid,
     /// The machine's number.
     pub(crate) machine: u64,
-    /// The initial members, if this node initialises the cluster.
-    pub(crate) initialises: Option<Vec<Member>>,
+    /// The initial members and state, if this node initialises the cluster.
+    pub(crate) initialises: Option<ClusterInit>,
     pub(crate) config: NodeConfig,
     /// The limits of the client services.
     pub(crate) limits: NodeLimits,
@@ -75,8 +75,8 @@ pub(crate) async fn run(boot: ProcessConfig) {
             network.attach(id, pid, voter(node.peer_handler(), mutation, started_before, is_new));
             let listener = network.listen(Host::Node(id), pid);
             let feed = node.applied();
-            if let Some(members) = initialises {
-                process::spawn_in(pid, init(node.clone(), members));
+            if let Some(cluster) = initialises {
+                process::spawn_in(pid, init(node.clone(), cluster));
             }
             process::spawn_in(
                 pid,
@@ -191,7 +191,6 @@ fn service_config(node: &NodeConfig, limits: NodeLimits) -> Config {
         advertise_peer_address: node.peer_address.clone(),
         runtime_threads: 1,
         access: None,
-        grant_keys: None,
         tls: PortSecurity::default(),
         peer_tls: PortSecurity::default(),
         monitor: Default::default(),
@@ -228,8 +227,8 @@ async fn start(boot: ProcessConfig, feed: broadcast::Sender<Change>) -> Result<N
 
 /// Initialises a cluster as an operator does: retries the request until the node belongs to a
 /// cluster.
-async fn init(node: Node, members: Vec<Member>) {
-    while node.init(members.clone()).await.is_err() && node.cluster_id().is_none() {
+async fn init(node: Node, cluster: ClusterInit) {
+    while node.init(cluster.clone()).await.is_err() && node.cluster_id().is_none() {
         process::sleep(INIT_RETRY_DELAY).await;
     }
 }

@@ -7,7 +7,7 @@
 //! Reading order: `plan` (what a seed determines), `world` (machines and main loop), `faults`,
 //! `calls` (gRPC over the simulated network), `event`, `oracles` (the checks of each event),
 //! `recovery` (the checks after the faults), `security` (access rules and secrets), `slow`
-//! (liveness under high latency).
+//! (liveness under high latency), `rollback` (disks that go back), `forger` (forged tokens).
 //!
 //! The same seed always gives the same run. There is one thread and no real time, each purpose has
 //! its own seeded random generator, and no iteration order depends on the machine.
@@ -24,6 +24,7 @@ mod fault_free;
 mod faults;
 mod faulty_voter;
 pub(crate) mod fingerprint;
+mod forger;
 pub(crate) mod lifecycle;
 mod load;
 mod log_on_disk;
@@ -40,6 +41,7 @@ pub(crate) mod process;
 pub(crate) mod random;
 mod recovery;
 mod report;
+mod rollback;
 mod run;
 mod scale;
 mod security;

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use leasehold_api::pb::admin::v1::{self as admin, TokenState};
 use leasehold_api::pb::lease::v1 as lease;
 use leasehold_api::pb::lease::v1::session_request::Command;
 use leasehold_api::pb::lease::v1::session_response::Message;
@@ -167,6 +168,27 @@ impl BugInjector {
                     *got = first;
                 })
             }
+            "ConfirmTokens" => rewrite(data, |answer: &mut admin::ConfirmTokensResponse| {
+                let is_wrong = |state: TokenState| match self.mutation {
+                    Mutation::ClusterConfirmsAnyToken | Mutation::StoreTrustsItsDisk => true,
+                    Mutation::StoreChecksNoProofs => state == TokenState::Foreign,
+                    Mutation::SharedTokensWrite => state == TokenState::Shared,
+                    _ => false,
+                };
+                let confirm = |it| if is_wrong(it) { TokenState::Own } else { it };
+                answer.states = answer.states().map(|it| confirm(it).into()).collect();
+            }),
+            "Poll" => rewrite(data, |answer: &mut admin::PollResponse| match self.mutation {
+                bug if bug.hides_counter() => answer.counter = None,
+                Mutation::RunsBeginAtTokenOne => answer.next_token = 1,
+                Mutation::CounterRunsAhead => {
+                    answer.counter.iter_mut().for_each(|it| it.count += 1)
+                }
+                _ => {}
+            }),
+            "SwapCounter" => rewrite(data, |answer: &mut admin::SwapCounterResponse| {
+                answer.done |= self.mutation.hides_counter();
+            }),
             "Watch" if self.mutation == Mutation::WatchesShowARequestId => {
                 rewrite(data, |watched: &mut lease::WatchResponse| {
                     for event in &mut watched.events {

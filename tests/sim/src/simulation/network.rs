@@ -36,6 +36,8 @@ pub(crate) enum Host {
     Client(u64),
     /// The store.
     Store,
+    /// A second store, on a copy of the first one's disk.
+    StoreClone,
 }
 
 /// Latency, loss and duplication on working links.
@@ -160,7 +162,7 @@ impl Network {
         self.state.lock().stats
     }
 
-    /// Sets the access rules and grant keys for the servers that start from now on, and checks all
+    /// Sets the access rules for the servers that start from now on, and checks all
     /// calls to them.
     pub(crate) fn set_security(&self, security: Option<SecurityHarness>) {
         self.state.lock().security = security;
@@ -547,6 +549,7 @@ impl State {
             Host::Node(id) => id,
             Host::Client(id) => 1_000 + id,
             Host::Store => 2_000,
+            Host::StoreClone => 2_001,
         };
         let own = seed ^ (number(from) * 10_007 + number(to)).wrapping_mul(0x9E37_79B9_7F4A_7C15);
         self.paths.entry((from, to)).or_insert_with(|| fastrand::Rng::with_seed(own))

@@ -7,11 +7,13 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
+use leasehold_clock::Clock;
 use leasehold_core::Settings;
 use leasehold_raft::{Limits, SnapshotPolicy, Timing};
 use leasehold_server::NodeLimits;
-use leasehold_types::LeaseTtl;
+use leasehold_types::{FencingToken, LeaseTtl};
 
+use super::fault_free::clocks;
 use super::network::NetworkConditions;
 use super::operator::SPARES;
 use super::random;
@@ -89,6 +91,8 @@ pub enum FaultClass {
     Slowness,
     /// A firewall blocks either a node's inbound or its outbound connections.
     Firewall,
+    /// The store is cut off from all nodes.
+    CutStore,
 }
 
 impl FaultClass {
@@ -174,13 +178,34 @@ pub enum Mutation {
     LeaderIsNotNamed,
     /// Servers keep the access rules with which they started.
     ServersKeepOldRules,
-    /// The store checks no proofs.
+    /// The store accepts the token of another principal without a proof.
     StoreChecksNoProofs,
     /// A watch shows the request id of the last claim.
     WatchesShowARequestId,
+    /// The cluster confirms every token that the store asks about.
+    ClusterConfirmsAnyToken,
+    /// The cluster lets a shared token write.
+    SharedTokensWrite,
+    /// The store believes a disk that went back: it sees no counter, and all tokens are confirmed.
+    StoreTrustsItsDisk,
+    /// The cluster reports no counter to the store.
+    CounterIsHidden,
+    /// The cluster reports a counter that is one step too far.
+    CounterRunsAhead,
+    /// The wall clocks stand still, so a new leader skips no tokens.
+    WallClocksStandStill,
+    /// A starting store takes every token with a proof for one that was issued after its start.
+    RunsBeginAtTokenOne,
+    /// The cluster reports no counter, so that a store and its clone both stay bound.
+    ClonesGoUnnoticed,
 }
 
 impl Mutation {
+    /// Whether this bug keeps the cluster's counter from the store.
+    pub(crate) const fn hides_counter(self) -> bool {
+        matches!(self, Self::StoreTrustsItsDisk | Self::CounterIsHidden | Self::ClonesGoUnnoticed)
+    }
+
     /// The first word of the name of the oracle that must detect this bug. `None` if any oracle may
     /// detect it.
     ///
@@ -197,6 +222,13 @@ impl Mutation {
             Self::EventsNameAnotherClaim => Some("L8"),
             Self::LeaderIsNotNamed => Some("L9"),
             Self::PruneOverlooksALease => Some("F3"),
+            Self::StoreTrustsItsDisk => Some("F1"),
+            Self::ClusterConfirmsAnyToken | Self::SharedTokensWrite => Some("F4"),
+            Self::RunsBeginAtTokenOne => Some("F4"),
+            Self::ClonesGoUnnoticed => Some("L13"),
+            Self::CounterRunsAhead => Some("F5"),
+            Self::CounterIsHidden => Some("F6"),
+            Self::WallClocksStandStill => Some("I10"),
             Self::ServersKeepOldRules => Some("A1"),
             Self::StoreChecksNoProofs => Some("A2"),
             Self::WatchesShowARequestId => Some("A3"),
@@ -216,6 +248,27 @@ pub(crate) enum RecoveryCheck {
     StarTopology,
 }
 
+/// What goes back to a snapshot of its disks. A run has only one kind, because nothing can notice
+/// that the store and the cluster go back together.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Rollback {
+    /// The store goes back, and clones of it start.
+    Store,
+    /// All nodes go back.
+    Cluster,
+}
+
+impl Rollback {
+    fn of(seed: u64, mutation: Option<Mutation>) -> Option<Self> {
+        match (mutation, seed % 8) {
+            (Some(bug), _) if bug.hides_counter() => Some(Self::Store),
+            (Some(Mutation::RunsBeginAtTokenOne), _) | (None, 2) => Some(Self::Store),
+            (Some(Mutation::WallClocksStandStill), _) | (None, 6) => Some(Self::Cluster),
+            _ => None,
+        }
+    }
+}
+
 /// The parameters of a run, derived from its seed.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
@@ -223,6 +276,7 @@ pub(crate) struct Plan {
     pub(crate) classes: BTreeSet<FaultClass>,
     pub(crate) mutation: Option<Mutation>,
     pub(crate) slow: Option<SlowScenario>,
+    pub(crate) rollback: Option<Rollback>,
     /// Number of machines for nodes.
     pub(crate) nodes: u64,
     /// Number of machines with which the cluster is initialised. The others are spare.
@@ -279,6 +333,10 @@ impl Plan {
             classes.remove(&FaultClass::ClockRatesBeyond);
         }
         classes.retain(|class| !without.contains(class));
+        // The members of a cluster with rollbacks never change, and no single node loses data.
+        let rollback = Rollback::of(seed, mutation);
+        let loses_data = [FaultClass::BitFlip, FaultClass::WipedDisk, FaultClass::OldDisk];
+        classes.retain(|class| rollback.is_none() || !loses_data.contains(class));
         let mut rng = random::stream(seed, "world");
         let ttl_least = rng.u64(1_000..2_000);
         let sync = match classes.contains(&FaultClass::SlowDisk) {
@@ -290,6 +348,7 @@ impl Plan {
         let initial_members = if rng.u8(0..5) == 0 { 5 } else { 3 };
         let mut operator = random::stream(seed, "changes of members");
         let (replaces, resizes) = (operator.bool(), operator.u8(0..4) == 0 && initial_members == 3);
+        let (replaces, resizes) = (replaces && rollback.is_none(), resizes && rollback.is_none());
         let first_fault_delay = if operator.u8(0..4) == 0 { 5 } else { 2_000 };
         let replace_emptied_after = match operator.bool() && replaces {
             true => Duration::from_millis(operator.u64(1_000..8_000)),
@@ -299,6 +358,7 @@ impl Plan {
             seed,
             mutation,
             slow: None,
+            rollback,
             nodes: if resizes { initial_members + SPARES } else { initial_members },
             initial_members,
             replaces,
@@ -355,6 +415,7 @@ impl Plan {
         let Limits { segment_step_bytes, segment_bytes, .. } = plan.limits;
         Self {
             slow: Some(world),
+            rollback: None,
             nodes: plan.initial_members,
             clients: 0,
             timing: Timing::default(),
@@ -365,6 +426,14 @@ impl Plan {
             service_lag_max: Limits::default().feed_lag_max,
             ..plan
         }
+    }
+
+    /// The token of the time at the start of the run. One in five clusters starts at 1 instead, and
+    /// so skips no tokens.
+    pub(crate) fn first_token(&self) -> FencingToken {
+        let counts_from_one = self.rollback.is_none() && self.seed % 5 == 4;
+        let token = if counts_from_one { 1 } else { clocks().with_wall_ahead(None).time_token() };
+        FencingToken::new(token).expect("not 0")
     }
 
     /// Whether a node keeps running after a copy of its disk was made. Otherwise it is killed
@@ -379,13 +448,13 @@ impl Plan {
         self.service_lag_max == self.limits.feed_lag_max
     }
 
-    /// Whether the servers check permissions and proofs. Most planted bugs disable this, because
-    /// rewritten tokens would not match their proofs.
+    /// Whether the servers check permissions. Most planted bugs disable this, because rewritten
+    /// tokens would belong to other principals. So do rollbacks, because the monitor follows one log.
     pub(crate) fn is_protected(&self) -> bool {
         let is_drawn = random::stream(self.seed, "protection").u8(0..5) > 0;
         let by_bug =
             |bug: Mutation| bug.expected_oracle().is_some_and(|oracle| oracle.starts_with('A'));
-        self.slow.is_none() && self.mutation.map_or(is_drawn, by_bug)
+        self.slow.is_none() && self.rollback.is_none() && self.mutation.map_or(is_drawn, by_bug)
     }
 
     /// The suffix of every resource name.

@@ -9,6 +9,7 @@ use leasehold_raft::{Change, Role};
 use leasehold_types::{EndReason, EventKind, LeaseKind};
 
 use super::event::{SimEvent, is_removal};
+use super::forger::Forgery;
 use super::plan::FaultClass;
 use leasehold_history::Counts;
 
@@ -28,7 +29,7 @@ pub struct Stats {
 }
 
 /// Minimum counts per thousand seeds, about a third of the typical values.
-const EXPECTED: [(&str, u64); 39] = [
+const EXPECTED: [(&str, u64); 55] = [
     ("grants", 12_000),
     ("shared leases", 2_000),
     ("slots", 2_000),
@@ -68,6 +69,22 @@ const EXPECTED: [(&str, u64); 39] = [
     ("members removed", 200),
     ("members replaced", 80),
     ("nodes that noticed their removal", 20),
+    ("token skips", 1_000),
+    ("proof keys rotated", 200),
+    ("tokens denied by the cluster", 500),
+    ("calls refused without the cluster", 50),
+    ("too large tokens refused", 1_000),
+    ("tokens of another resource refused", 1_000),
+    ("shared tokens refused in a write", 1_000),
+    ("forgeries with a proof refused", 1_500),
+    ("forgeries without a proof refused", 1_500),
+    ("released tokens refused", 1_000),
+    ("store rollbacks", 100),
+    ("old copies unbound", 50),
+    ("clones started", 50),
+    ("clones unbound", 25),
+    ("adoptions", 50),
+    ("cluster rollbacks", 200),
 ];
 /// Minimum counts for access rules and proofs, in ordinary runs only.
 const EXPECTED_SECURITY: [(&str, u64); 8] = [
@@ -128,6 +145,30 @@ impl Stats {
             {
                 self.count("reads below a floor");
             }
+            SimEvent::Recorded { record: Record::Read(read), .. } => {
+                let is_denied = read.outcome.refused().zip(read.token);
+                let is_denied = is_denied.is_some_and(|(no, token)| no.is_unconfirmed(token));
+                self.count_many("tokens denied by the cluster", is_denied.into());
+                let is_unavailable = read.outcome.refuses("CLUSTER_UNAVAILABLE");
+                self.count_many("calls refused without the cluster", is_unavailable.into());
+            }
+            SimEvent::Forged { attempt, is_accepted: false } => {
+                self.count(match attempt.forgery {
+                    Forgery::TooLarge => "too large tokens refused",
+                    Forgery::OtherResource => "tokens of another resource refused",
+                    Forgery::SharedWrite => "shared tokens refused in a write",
+                    Forgery::Released { .. } => return self.count("released tokens refused"),
+                });
+                self.count(match attempt.has_proof {
+                    true => "forgeries with a proof refused",
+                    false => "forgeries without a proof refused",
+                });
+            }
+            SimEvent::StoreWentBack => self.count("store rollbacks"),
+            SimEvent::StoreCloned => self.count("clones started"),
+            SimEvent::Adopting => self.count("adoptions"),
+            SimEvent::ClusterWentBack => self.count("cluster rollbacks"),
+            SimEvent::ProofKeyRotated => self.count("proof keys rotated"),
             SimEvent::RaisingFloor { .. } => self.count("floors raised above live leases"),
             SimEvent::FellBehind { .. } => self.count("changes lost by services"),
             SimEvent::State { state, .. } if state.ends_left => self.count("expiries deferred"),
@@ -157,6 +198,7 @@ impl Stats {
             Change::Batch(_) => return,
         };
         self.last_index = batch.log_index;
+        self.count_many("token skips", batch.skipped_revisions.is_some().into());
         for event in &batch.events {
             self.count(match &event.kind {
                 EventKind::Granted { .. } if event.lease_kind == LeaseKind::Shared => {

@@ -4,23 +4,35 @@ use std::io;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use leasehold_access::Principal;
+use leasehold_api::pb::store::v1::StatusRequest;
+use leasehold_api::pb::store::v1::store_service_client::StoreServiceClient;
+use leasehold_client::ClientConfig;
+use leasehold_host::{CallInfo, Routes};
 use leasehold_raft::AsyncRuntime;
 use leasehold_store::{Config, Execution, Store, store_service};
-use leasehold_types::{ClusterId, FencingToken, with_causes};
+use leasehold_types::{ClusterId, FencingToken, Source, with_causes};
 use parking_lot::{Mutex, MutexGuard};
 use redb::StorageBackend;
 
 use super::calls::{self, Call};
-use super::event::{EventSender, SimEvent};
+use super::event::{EventSender, SimEvent, StoreSummary};
 use super::mutations::{BugInjector, InjectorState};
 use super::network::{Host, Network};
 use super::plan::Mutation;
 use super::process::{self, Pid, ProcessRuntime};
 use super::security;
 
+/// The pause between two reads of the store's status.
+const STATUS_INTERVAL: Duration = Duration::from_millis(700);
+const RETRY_DELAY: Duration = Duration::from_millis(10);
+
 pub(crate) struct ProcessConfig {
     pub(crate) pid: Pid,
+    pub(crate) host: Host,
     pub(crate) file: StoreFile,
+    /// How the store reaches its cluster.
+    pub(crate) cluster: ClientConfig,
     pub(crate) network: Network,
     pub(crate) reporter: EventSender,
     pub(crate) commit: Duration,
@@ -28,49 +40,71 @@ pub(crate) struct ProcessConfig {
     pub(crate) queue_max: usize,
     pub(crate) mutation: Option<Mutation>,
     pub(crate) memory: Arc<Mutex<InjectorState>>,
-    /// Empty until the cluster has had a leader.
-    pub(crate) cluster_id: Arc<OnceLock<ClusterId>>,
+    /// The cluster and its first token, unless the store was bound before. The id is empty until
+    /// the cluster has had a leader.
+    pub(crate) first_binding: Option<(Arc<OnceLock<ClusterId>>, FencingToken)>,
+}
+
+/// Reads the status without the network, so that no fault hides an unbound store.
+async fn summarize(service: Routes) -> StoreSummary {
+    let principal = Principal::new(security::STORE_PRINCIPAL).expect("a principal");
+    let mut client = StoreServiceClient::new(service);
+    loop {
+        let mut request = tonic::Request::new(StatusRequest::default());
+        let info = CallInfo::without_port(principal.clone(), None, Source::NODE);
+        request.extensions_mut().insert(info);
+        // The call fails while the queue of the store is full.
+        if let Ok(status) = client.status(request).await.map(tonic::Response::into_inner) {
+            return StoreSummary {
+                is_bound: !status.cluster_id.is_empty(),
+                floor: status.floor,
+                counter_id: status.counter_id,
+                count: status.counter_count,
+            };
+        }
+        process::sleep(RETRY_DELAY).await;
+    }
 }
 
 /// Runs the store's process until its disk fails.
 pub(crate) async fn run(boot: ProcessConfig) {
-    let ProcessConfig {
-        pid,
-        file,
-        network,
-        reporter,
-        commit,
-        queue_max,
-        mutation,
-        memory,
-        cluster_id,
-    } = boot;
+    let ProcessConfig { pid, host, network, reporter, commit, queue_max, mutation, memory, .. } =
+        boot;
     memory.lock().restarted();
     let execution = Execution::Tasks { commit, runtime: Arc::new(ProcessRuntime) };
     let config = Config { queue_max, ..Config::default() };
-    let opened = Store::open_on(file.mount(), &config, execution);
+    let opened = Store::open_on(boot.file.mount(), &config, execution);
     let store = match opened {
         Ok(opened) => opened,
         Err(error) => return reporter.emit(SimEvent::StoreFailed { why: with_causes(&error) }),
     };
-    let protection = security::protection(&network, Host::Store, pid);
-    let service = store_service(&store, protection, Arc::new(super::fault_free::clocks()));
-    let mut listener = network.listen(Host::Store, pid);
+    let protection = security::protection(&network, host, pid);
+    let service = store_service(&store, boot.cluster, protection);
     let failed = store.clone();
     let fails = reporter.clone();
     drop(ProcessRuntime::spawn(async move {
         let why = failed.failed().await;
         fails.emit(SimEvent::StoreFailed { why });
     }));
-    let unbound = store.clone();
+    // Before the first request, so that this summary shows what the disk held.
+    let found = summarize(service.clone()).await;
+    let mut listener = network.listen(host, pid);
+    let (unbound, watched) = (store.clone(), service.clone());
     drop(ProcessRuntime::spawn(async move {
-        while cluster_id.get().is_none() {
-            process::sleep(Duration::from_millis(10)).await;
+        if let Some((cluster_id, first_token)) = boot.first_binding {
+            // Binding is idempotent. It fails while the queue of the store is full.
+            while match cluster_id.get().cloned() {
+                Some(id) => unbound.adopt(id, first_token).await.is_err(),
+                None => true,
+            } {
+                process::sleep(RETRY_DELAY).await;
+            }
+        } else {
+            reporter.emit(SimEvent::StoreState { host, state: found });
         }
-        // Binding is idempotent. It fails while the queue of the store is full.
-        let id = cluster_id.get().cloned().expect("it is set");
-        while unbound.adopt(id.clone(), FencingToken::new(1).expect("not 0")).await.is_err() {
-            process::sleep(Duration::from_millis(10)).await;
+        loop {
+            reporter.emit(SimEvent::StoreState { host, state: summarize(watched.clone()).await });
+            process::sleep(STATUS_INTERVAL).await;
         }
     }));
     let mut connection = 0;
@@ -101,7 +135,7 @@ struct Disk {
     lies: bool,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 enum UndoRecord {
     Write { offset: usize, old: Vec<u8> },
     SetLen { old: usize, tail: Vec<u8> },
@@ -110,6 +144,15 @@ enum UndoRecord {
 impl StoreFile {
     pub(crate) fn new(lies: bool) -> Self {
         Self(Arc::new(Mutex::new(Disk { lies, ..Disk::default() })))
+    }
+
+    /// A snapshot of the volume. It has what a power cut would leave.
+    pub(crate) fn snapshot(&self, keeps_unsynced: bool) -> Self {
+        let disk = self.0.lock();
+        let (bytes, undo) = (disk.bytes.clone(), disk.undo.clone());
+        let copy = Self(Arc::new(Mutex::new(Disk { bytes, undo, ..Disk::default() })));
+        copy.crash(keeps_unsynced);
+        copy
     }
 
     /// The memory that the file takes.

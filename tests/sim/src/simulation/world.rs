@@ -19,7 +19,7 @@ use tokio::sync::mpsc;
 
 use super::client::RunPhase;
 use super::clocks::MachineClocks;
-use super::event::{EventSender, SimEvent};
+use super::event::{EventSender, SimEvent, StoreSummary};
 use super::members::disk_id;
 use super::mutations::InjectorState;
 use super::network::{Host, Network, NetworkStats};
@@ -37,6 +37,9 @@ use leasehold_history::record::Record;
 /// Number of log entries between two checks of all disks. Checks after every entry would take most
 /// of the time of a run.
 const DISK_CHECK_INTERVAL: u64 = 64;
+
+/// The largest difference between two wall clocks. One node's clock may be an hour ahead instead.
+pub(crate) const WALL_ERROR_MAX: Duration = Duration::from_millis(100);
 
 /// What happens to unsynced writes in a power failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,6 +93,13 @@ pub(crate) struct StoreMachine {
     pub(crate) memory: Arc<Mutex<InjectorState>>,
     /// The cluster that the store is bound to. Set when the first leader serves requests.
     pub(crate) cluster_id: Arc<OnceLock<ClusterId>>,
+    /// The last status. `None` until the store was bound.
+    pub(crate) status: Option<StoreSummary>,
+    /// The first status since the disk went back.
+    pub(crate) first_status: Option<StoreSummary>,
+    /// The process of the clone, and its last status.
+    pub(crate) clone: Option<Pid>,
+    pub(crate) clone_status: Option<StoreSummary>,
 }
 
 /// A scheduled action.
@@ -158,6 +168,10 @@ impl World {
                 pid: None,
                 memory: Arc::default(),
                 cluster_id: Arc::default(),
+                status: None,
+                first_status: None,
+                clone: None,
+                clone_status: None,
             },
             oracles: Oracles::new(&plan),
             stats: Stats::of_one_seed(),
@@ -190,6 +204,12 @@ impl World {
         let faults_end = self.plan.fault_phase;
         self.schedule_in(self.plan.first_fault_delay, Action::InjectFault);
         self.schedule_in(Duration::from_secs(1), Action::Operate);
+        self.start_forger();
+        if let Some(rollback) = self.plan.rollback {
+            let held = self.run_rollbacks(rollback).await;
+            self.count_continuous_faults();
+            return held;
+        }
         let held = self.run_until(faults_end).await;
         self.count_continuous_faults();
         held?;
@@ -274,7 +294,12 @@ impl World {
             _ => {}
         }
         let counts_sleep = self.plan.mutation != Some(Mutation::HolderForgetsSuspension);
-        MachineClocks::new(start, rates[0], rates[1], counts_sleep)
+        let wall_ahead = match place {
+            _ if self.plan.mutation == Some(Mutation::WallClocksStandStill) => None,
+            Host::Node(2) if self.rng.bool() => Some(Duration::from_secs(3_600)),
+            _ => Some(WALL_ERROR_MAX.mul_f64(self.rng.f64())),
+        };
+        MachineClocks::new(start, rates[0], rates[1], counts_sleep).with_wall_ahead(wall_ahead)
     }
 
     /// Schedules an action after this delay.
@@ -349,6 +374,13 @@ impl World {
                 self.records.entry(journal).or_default().push(record);
             }
             SimEvent::ChangeAnswered { change, done: true, .. } => self.members_changed(change),
+            SimEvent::StoreState { host: Host::StoreClone, state } => {
+                self.store.clone_status = Some(state);
+            }
+            SimEvent::StoreState { state, .. } => {
+                self.store.status = Some(state);
+                self.store.first_status.get_or_insert(state);
+            }
             SimEvent::StoreFailed { .. } => {
                 self.schedule_in(Duration::from_millis(50), Action::KillStore)
             }

@@ -87,6 +87,7 @@ impl World {
             FaultClass::Bridge => self.inject_bridge_partition(node),
             FaultClass::Flap => self.flap(node),
             FaultClass::CutClients => self.cut_clients(node),
+            FaultClass::CutStore => Some(self.cut_store()),
             FaultClass::LostReplies => self.lose_replies(node),
             FaultClass::Slowness => self.inject_slowness(),
             FaultClass::Firewall => self.inject_firewall(node),
@@ -194,6 +195,7 @@ impl World {
             Host::Node(id) => self.machines[&id].pid,
             Host::Client(id) => self.clients[&id].pid,
             Host::Store => self.store.pid,
+            Host::StoreClone => self.store.clone,
         }
     }
 }

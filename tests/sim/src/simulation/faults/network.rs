@@ -100,6 +100,12 @@ impl World {
         Some(format!("{client:?} and nodes {nodes:?} for {long:?}"))
     }
 
+    pub(crate) fn cut_store(&mut self) -> String {
+        let both = |node| [(Host::Store, Host::Node(node)), (Host::Node(node), Host::Store)];
+        let long = self.cut_for((1..=self.plan.nodes).flat_map(both).collect(), 100..6_000);
+        format!("from all nodes for {long:?}")
+    }
+
     /// Drops a node's replies to its peers for a while, and breaks its connection to a client. The
     /// requests still take effect.
     pub(super) fn lose_replies(&mut self, node: u64) -> Option<String> {

@@ -49,7 +49,7 @@ impl World {
         let clocks = match place {
             Host::Client(id) => &self.clients[&id].clocks,
             Host::Node(id) => &self.machines[&id].clocks,
-            Host::Store => return None,
+            Host::Store | Host::StoreClone => return None,
         };
         match frozen {
             true => clocks.freeze(true),
@@ -63,7 +63,7 @@ impl World {
         let clocks = match place {
             Host::Client(id) => &self.clients[&id].clocks,
             Host::Node(id) => &self.machines[&id].clocks,
-            Host::Store => return,
+            Host::Store | Host::StoreClone => return,
         };
         clocks.freeze(false);
         clocks.suspend(false);
@@ -111,7 +111,7 @@ impl World {
         match place {
             Host::Node(id) => self.machines[&id].clocks.slew(rate),
             Host::Client(id) => self.clients[&id].clocks.slew(rate),
-            Host::Store => {}
+            Host::Store | Host::StoreClone => {}
         }
     }
 

@@ -36,8 +36,8 @@ impl Scenario {
         self.begin().await?;
         let mut quiet = expect_fast("a quiet watch", self.watcher.watch("quiet/", None)).await?;
         let quiet = ProcessRuntime::spawn(async move { (quiet.next().await, quiet) });
-        for round in 1..=2 {
-            self.run_round(round).await?;
+        for _ in 0..2 {
+            self.run_round().await?;
         }
         for node in 1..=NODES {
             self.check_without_node(node).await?;
@@ -56,7 +56,7 @@ impl Scenario {
         self.check_snapshot_transfer().await
     }
 
-    async fn run_round(&self, round: u64) -> Outcome<()> {
+    async fn run_round(&self) -> Outcome<()> {
         let size = self.names.len();
         let mut watch = expect_fast("a watch", self.watcher.watch("load/", None)).await?;
         let began = watch.started_after();
@@ -93,7 +93,7 @@ impl Scenario {
                 listing.resources.len()
             )));
         }
-        let streams = all((0..STREAMS).map(|number| self.write_stream(number, round)));
+        let streams = all((0..STREAMS).map(|number| self.write_stream(number)));
         let writes = all(leases.iter().map(|lease| self.write(lease)));
         let (writes, streams) = tokio::join!(
             expect_fast("all writes", writes),
@@ -213,15 +213,16 @@ impl Scenario {
     }
 
     /// Pipelines many writes to the store on one stream. The responses must arrive in order.
-    async fn write_stream(&self, number: usize, round: u64) -> Outcome<()> {
+    async fn write_stream(&self, number: usize) -> Outcome<()> {
         let resource = format!("stream/{number}");
-        let count = self.names.len() as u64;
+        let lease = self.first.acquire(&resource).ttl(LONG).await.map_err(failed_at("a stream"))?;
+        let (token, count) = (lease.token().get(), self.names.len() as u64);
         let requests = (1..=count).map(move |sequence| {
             let append = pb_store::Append { key: "log".to_owned(), value: vec![b'x'].into() };
             let operation = Some(pb_store::mutation::Operation::Append(append));
             let write = pb_store::WriteRequest {
                 resource: resource.clone(),
-                token: round,
+                token,
                 sequence,
                 mutations: vec![pb_store::Mutation { operation, expected_version: None }],
                 cluster_id: String::new(),
@@ -240,11 +241,11 @@ impl Scenario {
                 Some(pb_store::write_stream_response::Result::Written(written)) => written.mark,
                 _ => None,
             };
-            if mark != Some(pb_store::Mark { token: round, sequence }) {
+            if mark != Some(pb_store::Mark { token, sequence }) {
                 return Err(CheckError(format!("write {sequence} of stream {number}: {answer:?}")));
             }
         }
-        Ok(())
+        lease.release().await.map_err(failed_at("a stream"))
     }
 
     /// Partitions all nodes from each other for a while. Clients must keep their claims, and must

@@ -12,7 +12,7 @@ use leasehold_api::pb::lease::v1::session_response::Message;
 use leasehold_api::{Failure, Problem};
 use leasehold_client::{LeaseGuard, Mutation};
 use leasehold_raft::AsyncRuntime;
-use leasehold_types::{Fault, FencingToken, with_causes};
+use leasehold_types::{Fault, with_causes};
 use tokio::sync::mpsc;
 use tonic::Streaming;
 
@@ -110,11 +110,9 @@ impl Scenario {
         // A write with many keys makes the store do a checkpoint. Both measurements need a
         // checkpoint, because the store keeps changed pages in memory until then.
         let deletes = Vec::from_iter((0..100).map(|key| Mutation::delete(key.to_string())));
-        let token = FencingToken::new(u64::MAX).expect("it is not 0");
-        self.store
-            .write_with("checkpoint", token, 0, deletes)
-            .await
-            .map_err(failed_at("a write"))?;
+        let lease = self.first.acquire("checkpoint").await.map_err(failed_at("a lease"))?;
+        self.store.fenced(&lease).write(deletes).await.map_err(failed_at("a write"))?;
+        lease.release().await.map_err(failed_at("a release"))?;
         ProcessRuntime::sleep(2 * CALL_TTL).await;
         let listing = self.watcher.list("").await.map_err(failed_at("a list"))?;
         if let Some(left) = listing.resources.first() {

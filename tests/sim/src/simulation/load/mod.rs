@@ -26,11 +26,12 @@ use leasehold_net::Connector;
 use leasehold_raft::{AsyncRuntime, SnapshotPolicy, Timing};
 use leasehold_server::NodeLimits;
 use leasehold_sim_runtime::SimRuntime;
+use leasehold_types::FencingToken;
 use tokio::sync::oneshot;
 use tonic::transport::Endpoint;
 
 use super::calls::SimConnector;
-use super::client::{lease_client, store_client};
+use super::client::{lease_client, lease_config, store_client};
 use super::event::EventSender;
 use super::fault_free::{FaultFreeCluster, clocks};
 use super::network::{Host, Network, NetworkConditions};
@@ -78,7 +79,7 @@ pub fn burst(size: usize) -> Result<(), CheckError> {
         watches_max: 4,
         sessions_max: 4,
         // The events of one round.
-        events_retained_max: 11 * size + 20,
+        events_retained_max: 11 * size + 2 * burst::STREAMS + 20,
         ..NodeLimits::default()
     };
     // One client address may use half of the store's queue.
@@ -143,18 +144,22 @@ fn run_scenario(
         };
         let disks = Disks { nodes: cluster.start(), store: store::StoreFile::new(false) };
         let pid = process::new_process();
+        let connector = SimConnector { network: network.clone(), from: Host::Store };
+        let random: Arc<dyn Random> = Arc::new(SeededRandom::new(random::stream(0, "store")));
         process::spawn_in(
             pid,
             store::run(store::ProcessConfig {
                 pid,
+                host: Host::Store,
                 file: disks.store.clone(),
+                cluster: lease_config("store", NODES, &connector, &clocks(), &random),
                 network: network.clone(),
                 reporter,
                 commit: SYNC,
                 queue_max: writes_max,
                 mutation: None,
                 memory: Arc::default(),
-                cluster_id: nodes.cluster_id(),
+                first_binding: Some((nodes.cluster_id(), FencingToken::new(1).expect("not 0"))),
             }),
         );
         let (sender, outcome) = oneshot::channel();

@@ -3,9 +3,15 @@
 //! Every oracle checks every event. The events are all that it sees of the code under test. The
 //! batches that the nodes apply are first merged into one log. The first node that applies a log
 //! index determines its content, and all other nodes must apply the same (I5).
+//!
+//! After the cluster went back, there is no single log any more. Only the oracles that need none
+//! continue then.
 
 mod c1_client_validity;
 mod f1_f3_fence;
+mod f4_forgery;
+mod f5_f6_binding;
+mod i10_tokens_are_unique;
 mod i1_i7_state;
 mod i2_tokens_grow;
 mod i4_granted_once;
@@ -22,7 +28,7 @@ use std::time::Duration;
 use leasehold_raft::{AppliedBatch, Change};
 
 use super::event::SimEvent;
-use super::plan::{FaultClass, Plan};
+use super::plan::{FaultClass, Mutation, Plan};
 use i5_replicas_agree::MergedLog;
 
 /// Checks one property.
@@ -58,7 +64,13 @@ pub struct Violation {
 /// All oracles of a run.
 pub(crate) struct Oracles {
     log: MergedLog,
+    /// The oracles that follow the log. Empty after the cluster went back.
     oracles: Vec<Box<dyn Oracle>>,
+    /// The oracles that also hold after the cluster went back.
+    lasting: [Box<dyn Oracle>; 5],
+    /// The prefix of the names of the lasting oracles that are enabled. A planted bug leaves only
+    /// the one that it targets, because another one might always fail first.
+    only: &'static str,
 }
 
 impl Oracles {
@@ -71,7 +83,6 @@ impl Oracles {
             Box::new(i6_exclusion::MutualExclusionOracle::default()),
             Box::new(i7_fifo::FifoOracle::default()),
             Box::new(i9_revocation::RevocationOracle::default()),
-            Box::new(f1_f3_fence::StaleTokenOracle::default()),
             Box::new(f1_f3_fence::HeldTokenOracle::default()),
         ];
         // C1 holds only if clock drift stays within the allowed bound.
@@ -92,7 +103,15 @@ impl Oracles {
                 plan.keeps_events(),
             )));
         }
-        Self { log: MergedLog::default(), oracles }
+        let lasting: [Box<dyn Oracle>; 5] = [
+            Box::new(f1_f3_fence::StaleTokenOracle::default()),
+            Box::new(f4_forgery::ForgeryOracle::default()),
+            Box::new(f5_f6_binding::HealthyStoreOracle::default()),
+            Box::new(f5_f6_binding::OldCopyOracle::default()),
+            Box::new(i10_tokens_are_unique::UniqueTokenOracle::default()),
+        ];
+        let only = plan.mutation.and_then(Mutation::expected_oracle).unwrap_or_default();
+        Self { log: MergedLog::default(), oracles, lasting, only }
     }
 
     /// Lets all oracles check one event.
@@ -100,6 +119,15 @@ impl Oracles {
         let judge = |name: &str, verdict: Result<(), String>| {
             verdict.map_err(|what| Violation { oracle: name.to_owned(), at, what })
         };
+        for oracle in self.lasting.iter_mut().filter(|it| it.name().starts_with(self.only)) {
+            judge(oracle.name(), oracle.observe(at, sim_event))?;
+        }
+        if let SimEvent::ClusterWentBack = sim_event {
+            self.oracles.clear();
+        }
+        if self.oracles.is_empty() {
+            return Ok(());
+        }
         judge(i5_replicas_agree::NAME, self.log.observe(sim_event))?;
         if let SimEvent::Applied { change, .. } = sim_event
             && let Change::Batch(batch) = change

@@ -208,7 +208,10 @@ impl HostileClients {
             _ if path.ends_with("/ChangeMembers") || path.ends_with("/Readdress") => {
                 admin::ReaddressRequest { nodes: vec![admin::Node::default()] }.encode_to_vec()
             }
-            Method::Status | Method::NodeInfo | Method::Admin => Vec::new(),
+            // An empty request changes at most the key for proofs.
+            Method::Status | Method::NodeInfo | Method::Poll | Method::Witness | Method::Admin => {
+                Vec::new()
+            }
         }
     }
 
@@ -295,7 +298,7 @@ impl HostileClients {
             0 => fence.token = FORGED + self.sent,
             1 => (fence.token, fence.proof) = (FORGED + self.sent, Bytes::new()),
             2 => fence.resource = self.pick(&["open/a", "open/a#1", "open/b/c"]).to_owned(),
-            3 => fence.cluster_id.clear(),
+            3 => fence.proof.clear(),
             4 => fence.proof = self.lease().proof,
             5 => {
                 let mut proof = fence.proof.to_vec();

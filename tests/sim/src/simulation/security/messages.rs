@@ -35,6 +35,9 @@ pub(super) enum Method {
     StoreList,
     Status,
     NodeInfo,
+    Poll,
+    /// The other calls of a store to its cluster.
+    Witness,
     Admin,
 }
 
@@ -54,7 +57,7 @@ pub(super) struct RequestSummary {
 }
 
 /// A token that is presented to the store.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug)]
 pub(super) struct FencedAccess {
     pub(super) cluster_id: String,
     pub(super) resource: String,
@@ -76,6 +79,7 @@ pub(super) struct ResponseSummary {
     pub(super) items: Vec<String>,
     pub(super) cluster_id: String,
     pub(super) leases: Vec<lease::Lease>,
+    pub(super) proof_key: Bytes,
     pub(super) is_waiting: bool,
     /// The permissions that a client needs to see the resources in this message.
     pub(super) needs: Vec<Requirement>,
@@ -107,6 +111,9 @@ impl Method {
             ("AdminService", "ForceRelease" | "Revoke") => Self::ForceRelease,
             ("AdminService", "NodeInfo") => Self::NodeInfo,
             ("DiagnosticsService", "History") => Self::History,
+            ("WitnessService", "Poll") => Self::Poll,
+            ("WitnessService", "RotateProofKey") => Self::Admin,
+            ("WitnessService", _) => Self::Witness,
             (_, "Status" | "Ping" | "Diagnose") => Self::Status,
             ("AdminService" | "StoreAdminService", _) | (_, "RecordBackup") => Self::Admin,
             _ => panic!("the simulator does not know which permission {path} needs"),
@@ -152,6 +159,7 @@ impl Method {
                 read(it.cluster_id, it.resource, it.token, it.proof)
             }),
             Self::Status => map_messages(data, |()| needs(Requirement::AnyPermission)),
+            Self::Poll | Self::Witness => map_messages(data, |()| needs(Requirement::Store)),
             Self::NodeInfo | Self::Admin => map_messages(data, |()| needs(Requirement::Admin)),
         }
     }
@@ -161,6 +169,10 @@ impl Method {
             Self::Acquire => map_messages(data, |it: lease::AcquireResponse| ResponseSummary {
                 cluster_id: it.cluster_id,
                 leases: it.lease.into_iter().collect(),
+                ..ResponseSummary::default()
+            }),
+            Self::Poll => map_messages(data, |it: admin::PollResponse| ResponseSummary {
+                proof_key: it.proof_key,
                 ..ResponseSummary::default()
             }),
             Self::Renew => map_messages(data, |it| message(Message::Renewed(it))),

@@ -7,7 +7,8 @@
 //!
 //! * A1: each message is served if the rules allow it, and denied if they do not. A denied message
 //!   has no effect.
-//! * A2: the store accepts a token only with the proof of its grant.
+//! * A2: the store accepts a token only for its name, and only with the proof of its grant or from
+//!   the lease's owner. A shared token allows only reads.
 //! * A3: a response contains a secret only if its call has presented the secret, or the request id
 //!   of the proven lease.
 //! * A4: only the owner of a lease can use its token.
@@ -25,8 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use leasehold_access::{BearerHash, GrantKeys, Principal, Rules};
-use leasehold_api::pb::store::v1 as store;
+use leasehold_access::{BearerHash, Principal, Rules};
 use leasehold_host::{CallInfo, Protection};
 use leasehold_raft::Change;
 use leasehold_types::Source;
@@ -35,7 +35,6 @@ use tokio::sync::watch;
 use tonic::codegen::http::HeaderMap;
 
 use super::event::{EventSender, SimEvent};
-use super::mutations::rewrite;
 use super::network::{Host, Network};
 use super::oracles::Violation;
 use super::plan::{Mutation, Plan};
@@ -44,17 +43,11 @@ use super::random;
 use super::world::World;
 use messages::Method;
 use monitor::Monitor;
+pub(crate) use rules::STORE_PRINCIPAL;
 use rules::{AccessModel, BEARER_TOKEN};
 
 /// The prefix of all resources that hostile clients may be permitted to change.
 pub(crate) const CONTESTED: &str = "open/";
-
-/// The keys for proofs. Every server has both, but nodes sign with different ones, as during a key
-/// rotation.
-const KEYS: [&str; 2] = [
-    "6f1d0c7be2a94583b7d5a0e1c3f29468d01b5e7a9c2f4d6883a1b0c9e7d5f321",
-    "c48e2b19d7f06a35915e8c0b4a7d3f62e9b1058c7a4d2f6e30b9a8c1d5e7f204",
-];
 
 /// After this time in a healed cluster, the hostile clients lose all permissions, so that A5 has
 /// something to check.
@@ -76,10 +69,8 @@ pub(crate) struct SecurityHarness {
 impl SecurityHarness {
     pub(crate) fn new(plan: &Plan, reporter: EventSender) -> Self {
         let mut monitor = Monitor::default();
-        for secret in [KEYS[0], KEYS[1], rules::BEARER_SHA256] {
-            let bytes: Option<[u8; 32]> = leasehold_types::from_hex(secret);
-            monitor.track_secret("a key", &bytes.expect("64 hexadecimal digits"));
-        }
+        let bytes: Option<[u8; 32]> = leasehold_types::from_hex(rules::BEARER_SHA256);
+        monitor.track_secret("a key", &bytes.expect("64 hexadecimal digits"));
         let monitor = Arc::new(Mutex::new(monitor));
         Self { seed: plan.seed, mutation: plan.mutation, reporter, monitor }
     }
@@ -89,14 +80,18 @@ impl SecurityHarness {
         self.monitor.lock().verdict()
     }
 
-    /// Creates the interceptor for a client's new call.
+    /// Creates the interceptor for a new call of a client or the store.
     pub(crate) fn interceptor(
         &self,
         from: Host,
         server: Host,
         path: &str,
     ) -> Option<Arc<CallInterceptor>> {
-        let Host::Client(client) = from else { return None };
+        let client = match from {
+            Host::Client(client) => client,
+            Host::Store | Host::StoreClone => rules::STORE_CLIENT,
+            Host::Node(_) => return None,
+        };
         let method = Method::of(path);
         let call = self.monitor.lock().open(client, server, method);
         Some(Arc::new(CallInterceptor { security: self.clone(), call, client, method }))
@@ -148,18 +143,12 @@ impl SecurityHarness {
     }
 }
 
-/// The access rules and grant keys for a server that is starting.
+/// The access rules for a server that is starting.
 pub(crate) fn protection(network: &Network, server: Host, pid: Pid) -> Protection {
     let Some(security) = network.security() else { return Protection::default() };
-    let first = usize::from(matches!(server, Host::Node(id) if id % 2 == 0));
-    let keys = GrantKeys::read(format!("{}\n{}", KEYS[first], KEYS[1 - first]).as_bytes());
-    let (_, keys) = watch::channel(Arc::new(keys.expect("valid keys")));
-    let has_keys =
-        server != Host::Store || security.mutation != Some(Mutation::StoreChecksNoProofs);
     let (sender, rules) = watch::channel(security.load(server, security.version()));
     process::spawn_in(pid, security.reload(server, pid, sender));
-    let (rules, grant_keys) = (Some(rules.into()), has_keys.then(|| keys.into()));
-    Protection { rules, grant_keys, accepts_plain_text: false }
+    Protection { rules: Some(rules.into()), accepts_plain_text: false }
 }
 
 /// Passes the bytes that a server reads and sends in one call to the monitor.
@@ -179,38 +168,8 @@ impl CallInterceptor {
     }
 
     pub(crate) fn request(&self, data: Bytes) -> Bytes {
-        let data = if is_hostile(Host::Client(self.client)) { data } else { self.add_proof(data) };
         self.security.monitor.lock().request(self.call, self.method.requests(data.clone()));
         data
-    }
-
-    /// Adds the proof to an honest request with an explicit token. The applications cannot do this,
-    /// because they create their store clients before the cluster has an id.
-    fn add_proof(&self, data: Bytes) -> Bytes {
-        let prove = |token: Option<u64>, cluster_id: &mut String, proof: &mut Bytes| {
-            let monitor = self.security.monitor.lock();
-            let lease = token.and_then(|token| monitor.leases.get(&token));
-            if let Some(lease) = lease.filter(|_| cluster_id.is_empty()) {
-                (*cluster_id, *proof) = (monitor.cluster_id.clone(), lease.proof.clone());
-            }
-        };
-        match self.method {
-            Method::Write => rewrite(data, |it: &mut store::WriteRequest| {
-                prove(Some(it.token), &mut it.cluster_id, &mut it.proof);
-            }),
-            Method::WriteStream => rewrite(data, |it: &mut store::WriteStreamRequest| {
-                if let Some(it) = &mut it.write {
-                    prove(Some(it.token), &mut it.cluster_id, &mut it.proof);
-                }
-            }),
-            Method::StoreGet => rewrite(data, |it: &mut store::GetRequest| {
-                prove(it.token, &mut it.cluster_id, &mut it.proof);
-            }),
-            Method::StoreList => rewrite(data, |it: &mut store::ListRequest| {
-                prove(it.token, &mut it.cluster_id, &mut it.proof);
-            }),
-            _ => data,
-        }
     }
 
     pub(crate) fn response(&self, data: &Bytes) {
@@ -231,7 +190,7 @@ impl Drop for CallInterceptor {
 }
 
 impl World {
-    /// Switches rules and proofs on and starts the hostile clients, if the plan has them.
+    /// Switches the rules on and starts the hostile clients, if the plan has them.
     pub(super) fn enable_security(&self) {
         self.network.set_security(self.security.clone());
         if let Some(security) = self.security.clone() {

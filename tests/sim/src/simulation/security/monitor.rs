@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use bytes::Bytes;
 use leasehold_api::pb::lease::v1::{Lease, LeaseKind};
 use leasehold_types::{Event, EventKind};
 
@@ -17,7 +18,7 @@ use super::messages::{FencedAccess, Method, RequestSummary, ResponseSummary};
 use super::rules::{AccessModel, Requirement, principal};
 
 const PERMISSIONS: &str = "A1 each message is authorised by the rules";
-const PROOFS: &str = "A2 the store accepts only proven tokens";
+const PROOFS: &str = "A2 the store accepts a token only with its proof or from its owner";
 const SECRETS: &str = "A3 no response leaks a secret";
 const OWNERS: &str = "A4 only the owner can use a token";
 const ENDS: &str = "A5 watches and waiting claims end with their permission";
@@ -48,8 +49,8 @@ pub(super) struct Monitor {
     rules: BTreeMap<Host, Vec<(Duration, AccessModel)>>,
     calls: BTreeMap<u64, Call>,
     calls_opened: u64,
-    /// The accesses with a valid proof, which the store must authorise.
-    proven: BTreeSet<FencedAccess>,
+    /// Each token with its proofs. It has several if the key was replaced during its lease.
+    proofs: BTreeSet<(u64, Bytes)>,
     secrets: Secrets,
     /// The unique strings of denied messages, and of messages that took effect.
     denied: BTreeSet<String>,
@@ -240,6 +241,7 @@ impl Monitor {
             let Some((read, request)) = asked else { continue };
             self.check_permissions(&mut call, read, &request, &reply);
             self.check_ownership(&call, &request, &reply);
+            self.check_proof(&call, &request, &reply);
             reply.traces.iter().for_each(|trace| self.note_trace(trace, false));
             if call.method == Method::Watch {
                 call.requests.insert(0, (read, request));
@@ -255,11 +257,12 @@ impl Monitor {
         self.calls.insert(number, call);
     }
 
-    /// Remembers the proofs in a reply.
+    /// Remembers the proofs in a reply, and their key.
     fn observe_leases(&mut self, call: &mut Call, reply: &ResponseSummary) {
         if !reply.cluster_id.is_empty() {
             self.cluster_id.clone_from(&reply.cluster_id);
         }
+        call.learn(&mut self.secrets, "the key for proofs", &reply.proof_key);
         for lease in reply.leases.iter().filter(|lease| !lease.proof.is_empty()) {
             if !lease
                 .request_id
@@ -269,16 +272,7 @@ impl Monitor {
                 self.fail(SECRETS, format!("{} got a proof without its request id", call.name()));
             }
             call.learn(&mut self.secrets, "a proof", &lease.proof);
-            let slot = lease.slot.map(|slot| format!("#{slot}")).unwrap_or_default();
-            for writes in [false, lease.kind() != LeaseKind::Shared] {
-                self.proven.insert(FencedAccess {
-                    cluster_id: self.cluster_id.clone(),
-                    resource: format!("{}{slot}", lease.resource),
-                    token: lease.token,
-                    proof: lease.proof.clone(),
-                    writes,
-                });
-            }
+            self.proofs.insert((lease.token, lease.proof.clone()));
             self.leases.entry(lease.token).or_insert_with(|| lease.clone());
         }
     }
@@ -295,7 +289,6 @@ impl Monitor {
             true => true_time().saturating_sub(WATCH_SENDS_WITHIN),
             false => read,
         };
-        let is_proven = request.fence.as_ref().is_none_or(|fence| self.proven.contains(fence));
         // A server decides whether to show owners when it responds, possibly under newer rules.
         let (mut owners, mut shown) = (Vec::new(), Vec::new());
         for need in &reply.needs {
@@ -311,7 +304,7 @@ impl Monitor {
             .any(|model| model.allows(&call.principal, &owners));
         let allows = |model: &AccessModel| {
             let allows = |needs: &[Requirement]| model.allows(&call.principal, needs);
-            is_proven && may_see_owners && allows(&request.needs) && allows(&shown)
+            may_see_owners && allows(&request.needs) && allows(&shown)
         };
         let mut verdicts: Vec<bool> = self.rules_since(call.server, since).map(allows).collect();
         if let ([Requirement::HoldAny], [id]) = (&request.needs[..], &request.request_ids[..]) {
@@ -326,22 +319,19 @@ impl Monitor {
                 verdicts.extend(rules.map(|model| owns && model.allows(&call.principal, needs)));
             }
         }
-        let is_denied = matches!(&*reply.reason, "NOT_ALLOWED" | "NOT_AUTHENTICATED" | "BAD_PROOF");
-        // Denying an honest client is always a violation. It can happen only if the client has lost
-        // its proof.
+        let is_denied = matches!(&*reply.reason, "NOT_ALLOWED" | "NOT_AUTHENTICATED");
+        // Denying an honest client is always a violation.
         if !verdicts.contains(&!is_denied) || is_denied && !call.is_hostile {
-            let is_about_proof = !is_proven || reply.reason == "BAD_PROOF";
             let rules = self.rules_since(call.server, since).map(AccessModel::to_string);
             let rules: String = rules.collect();
             let what = format!("{} sent {request:?} and got {reply:?} under\n{rules}", call.name());
-            self.fail(if is_about_proof { PROOFS } else { PERMISSIONS }, what);
+            self.fail(PERMISSIONS, what);
         }
         if !verdicts.contains(&true) {
             request.traces.iter().for_each(|trace| self.note_trace(trace, true));
         }
         self.count("denials", is_denied);
         self.count("denials on open streams", is_denied && call.has_served);
-        self.count("bad proofs refused", reply.reason == "BAD_PROOF");
         let is_served = reply.reason.is_empty();
         self.count("hostile messages served", is_served && call.is_hostile);
         let subscribes = if is_watch { !call.has_served } else { reply.is_waiting };
@@ -349,6 +339,34 @@ impl Monitor {
             call.subscriptions.push(Subscription::of(request));
         }
         call.has_served |= is_served && !request.needs.is_empty();
+    }
+
+    fn check_proof(&mut self, call: &Call, request: &RequestSummary, reply: &ResponseSummary) {
+        let Some(FencedAccess { resource, token, proof, writes, .. }) = &request.fence else {
+            return;
+        };
+        let lease = self.leases.get(token).filter(|lease| {
+            let slot = lease.slot.map(|slot| format!("#{slot}")).unwrap_or_default();
+            *resource == format!("{}{slot}", lease.resource)
+                && !(*writes && lease.kind() == LeaseKind::Shared)
+        });
+        let needs_no_proof = lease.is_some_and(|lease| {
+            lease.kind() == LeaseKind::Shared
+                || [call.principal.as_str(), "anonymous"].contains(&owner_of(lease).as_str())
+        });
+        let is_proven = lease.is_some() && self.proofs.contains(&(*token, proof.clone()));
+        let is_right = match reply.reason.as_str() {
+            "" => needs_no_proof || is_proven,
+            // The store may refuse a real proof, because it knows only one key.
+            "BAD_PROOF" => !needs_no_proof,
+            _ => true,
+        };
+        if !is_right {
+            self.fail(PROOFS, format!("{} sent {request:?} and got {reply:?}", call.name()));
+        }
+        if reply.reason == "BAD_PROOF" || reply.reason == "STALE_TOKEN" {
+            self.count("bad proofs refused", !needs_no_proof && !is_proven);
+        }
     }
 
     fn check_ownership(&mut self, call: &Call, request: &RequestSummary, reply: &ResponseSummary) {

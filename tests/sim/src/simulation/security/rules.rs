@@ -10,6 +10,9 @@ pub(super) const HOSTILE: [(u64, &str); 5] =
     [(901, "cn:eve"), (902, "cn:evelyn"), (903, "bearer:eve"), (904, "anonymous"), (905, OPERATOR)];
 /// The only principal that can get the permission `admin`.
 pub(super) const OPERATOR: &str = "cn:operator";
+/// The store as a client of the nodes, and its principal.
+pub(super) const STORE_CLIENT: u64 = 2_000;
+pub(crate) const STORE_PRINCIPAL: &str = "dns:store";
 pub(super) const BEARER_TOKEN: &[u8] = b"leasehold-simulated-bearer";
 pub(super) const BEARER_SHA256: &str =
     "29e9390d615ce4b9b11d88bbfcb8b45040fd34dc032268115fa4a7143dd79032";
@@ -26,8 +29,8 @@ const RULES: u64 = 8;
 const RULE_LIFETIME_VERSIONS: u64 = 3;
 
 pub(super) fn principal(client: u64) -> String {
-    let hostile = HOSTILE.iter().find(|(id, _)| *id == client);
-    hostile.map_or_else(|| format!("dns:app-{client}"), |(_, name)| (*name).to_owned())
+    let named = HOSTILE.iter().chain(&[(STORE_CLIENT, STORE_PRINCIPAL)]).find(|it| it.0 == client);
+    named.map_or_else(|| format!("dns:app-{client}"), |(_, name)| (*name).to_owned())
 }
 
 /// A permission that a message requires.
@@ -40,6 +43,8 @@ pub(super) enum Requirement {
     /// The permission `hold` for at least one resource.
     HoldAny,
     Admin,
+    /// The permission `store`, which `admin` includes.
+    Store,
     AnyPermission,
 }
 
@@ -87,6 +92,7 @@ impl AccessModel {
             resources: vec![""],
             may: PERMISSIONS[..4].to_vec(),
         });
+        rules.push(Rule { principal: STORE_PRINCIPAL, resources: vec![""], may: vec!["store"] });
         // This client prunes the store, and revokes leases.
         let may = vec!["admin", "force"];
         rules.push(Rule { principal: "dns:app-1", resources: vec![""], may });
@@ -123,6 +129,9 @@ impl Rule {
                 }
                 Requirement::Prefix(prefix) => self.may.contains(&"inspect") && is_below(prefix),
                 Requirement::Admin => self.may.contains(&"admin") && own.is_empty(),
+                Requirement::Store => {
+                    own.is_empty() && self.may.iter().any(|it| ["store", "admin"].contains(it))
+                }
                 Requirement::HoldAny => self.may.contains(&"hold"),
                 Requirement::AnyPermission => true,
             }
