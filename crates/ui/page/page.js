@@ -125,6 +125,9 @@ function span(ms) {
   return `${total / 60 | 0} ${large}${total % 60 && total < 600 ? ` ${total % 60} ${small}` : ''}`;
 }
 
+/** Whether a floor or a mark has refused the token. Otherwise the cluster has not confirmed it. */
+const isOlder = ({ token, mark }) => BigInt(token) < BigInt(mark);
+
 /** The token and the mark of a refusal, with enough digits to show which one is larger. */
 function shortTokens({ token, mark }) {
   let digits = token.length === mark.length ? 3 : Infinity;
@@ -615,8 +618,10 @@ function drawRefusal(refusal, bar, y, radius, scale) {
 /** The caption of a refusal: beside its cross, or in a line of its own at the top of the row. */
 function drawCaption(refusal, y, isBeside, scale) {
   const x = scale.x(refusal.time_ms);
-  const title = svg('tspan.bold.large', `Late ${refusal.is_write ? 'write' : 'read'} refused`);
-  const reason = `token ${shortTokens(refusal).join(' is older than ')}`;
+  const [write, read] = isOlder(refusal) ? ['Late write', 'Late read'] : ['Write', 'Read'];
+  const title = svg('tspan.bold.large', `${refusal.is_write ? write : read} refused`);
+  const reason = isOlder(refusal) ? `token ${shortTokens(refusal).join(' is older than ')}`
+    : `token ${refusal.token} had no live lease here`;
   if (isBeside) {
     return [text('failure', x + 22, y - 8, title), text('failure', x + 22, y + 8, reason)];
   }
@@ -1013,13 +1018,14 @@ function eventsOf(row) {
     }]);
   });
   for (const refusal of row.refusals) {
-    const [token, mark] = shortTokens(refusal);
+    const [token, mark] = isOlder(refusal) ? shortTokens(refusal) : [refusal.token];
     events.push({
       time: refusal.time_ms, order: 2, token: refusal.token, tone: 'failure', isIncident: true,
-      title: `The store refused a late ${refusal.is_write ? 'write' : 'read'}`,
+      title: `The store refused a ${mark ? 'late ' : ''}${refusal.is_write ? 'write' : 'read'}`,
       detail: present([
         `It had token ${token}${refusal.lease ? ` of ${refusal.lease.holder}` : ''},`,
-        `but the store had seen ${mark}.`,
+        mark ? `but the store had seen ${mark}.`
+          : 'but that lease had ended, was for another resource, or was never granted.',
         refusal.principal && refusal.principal !== 'anonymous'
           && `The sender was ${refusal.principal}.`,
         refusal.count > 1 && `This happened ${number(refusal.count)} times.`]).join(' '),

@@ -187,12 +187,18 @@ impl Report {
     }
 
     fn refusals(&self, is_wanted: impl Fn(u64) -> bool) -> impl Iterator<Item = String> {
+        const NOT_HELD: &str = "did not hold the resource. Its lease had ended, was for another \
+                                resource, or was never granted";
         self.history.refusals.iter().filter(move |it| is_wanted(it.token)).map(|it| {
             let what = if it.is_write { "write" } else { "read" };
-            let what = if it.count == 1 {
-                format!("a late {what}")
-            } else {
-                format!("{} late {what}s", it.count)
+            let (time, token, mark) = (self.time(it.time_ms), it.token, it.mark);
+            let (late, why) = match mark > token {
+                true => ("late ", format!("is older than {mark}")),
+                false => ("", NOT_HELD.to_owned()),
+            };
+            let what = match it.count {
+                1 => format!("a {late}{what}"),
+                count => format!("{count} {late}{what}s"),
             };
             let by = if ["", "anonymous"].contains(&&*it.principal) {
                 String::new()
@@ -200,8 +206,7 @@ impl Report {
                 format!(" of {}", it.principal)
             };
             let by = by + &self.resource_suffix(&it.resource);
-            let (time, token, mark) = (self.time(it.time_ms), it.token, it.mark);
-            format!("At {time} the store refused {what}{by}: token {token} is older than {mark}.")
+            format!("At {time} the store refused {what}{by}: token {token} {why}.")
         })
     }
 }
