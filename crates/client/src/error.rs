@@ -244,8 +244,8 @@ pub enum LostReason {
     /// The validity ran out after a shard's [`stop_timeout`](crate::ShardsBuilder::stop_timeout).
     #[error("its work has not stopped within stop_timeout")]
     StopTimeout,
-    /// The validity ran out after an operator had revoked the lease.
-    #[error("an operator revoked it")]
+    /// The validity ran out after an operator or a store had revoked the lease.
+    #[error("it was revoked")]
     Revoked,
     /// A store refused the token, because it has seen that of a newer lease, or has learned from
     /// the cluster that the token does not hold the resource. The fields are those of

@@ -329,12 +329,15 @@ fn explain_claim(
     let lost = format!("The holder may have lost the lease (ttl {ttl}), because");
     let acts = |is_revocation: bool| {
         let own = forced.iter().filter(|it| it.token == claim.token);
-        own.filter(move |it| it.is_revocation == is_revocation).map(|it| match &*it.principal {
-            "" | "anonymous" => ("An operator".to_owned(), &it.reason),
-            principal => (format!("An operator ({principal})"), &it.reason),
+        own.filter(move |it| it.is_revocation == is_revocation).map(|it| {
+            (Some(&*it.principal).filter(|it| !["", "anonymous"].contains(it)), &it.reason)
         })
     };
-    let (revocation, mut acts) = (acts(true).next(), acts(false));
+    let revocation = acts(true).next();
+    let mut acts = acts(false).map(|(principal, reason)| match principal {
+        None => ("An operator".to_owned(), reason),
+        Some(principal) => (format!("An operator ({principal})"), reason),
+    });
     let is_revoked = claim.is_revoked && state != ClaimState::Forced;
     let mut explanation = match (state, describe_disruption(&claim, leaders, slow)) {
         _ if is_revoked => {
@@ -343,9 +346,11 @@ fn explain_claim(
                 ClaimState::Expired => "It ended at its deadline",
                 _ => "It is no longer renewed",
             };
+            // The revocation can be from an operator or from a store.
             match revocation {
-                Some((operator, reason)) => format!("{end}. {operator} revoked it: {reason}"),
-                None => format!("{end}. An operator revoked it. The log of a node has the reason."),
+                Some((Some(by), reason)) => format!("{end}. It was revoked by {by}: {reason}"),
+                Some((None, reason)) => format!("{end}. It was revoked: {reason}"),
+                None => format!("{end}. It was revoked. The log of a node has the reason."),
             }
         }
         (ClaimState::Expired, trouble) => {

@@ -263,10 +263,7 @@ pub(super) async fn conclude(
 fn describe_loss(lease: &LeaseGuard) -> String {
     let (name, token) = (lease.resource(), lease.token());
     if lease.is_revoked() {
-        return format!(
-            "the lease on {name} was revoked by an operator; the command was stopped (token \
-             {token})"
-        );
+        return format!("the lease on {name} was revoked; the command was stopped (token {token})");
     }
     // The watchdog stops the command shortly before the client considers the lease lost.
     let loss = lease.stop_reason().unwrap_or_else(|| expected_loss(lease));

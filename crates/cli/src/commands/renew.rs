@@ -71,8 +71,8 @@ pub(crate) async fn run(common: &Common, args: &RenewArgs) -> Result<Exit, Failu
     if claim.is_revoked {
         let left = format_duration(Duration::from_millis(claim.valid_for_ms));
         return Err(Failure::lease_lost(format!(
-            "the lease on {name} was not renewed, because an operator has revoked it; it ends in \
-             {left}, so stop the work and release it"
+            "the lease on {name} was not renewed, because it was revoked; it ends in {left}, so \
+             stop the work and release it"
         )));
     }
     let renewal = Renewal {
