@@ -58,9 +58,9 @@ async fn a_restore_keeps_settings_tokens_and_floors_even_if_tokens_are_ahead_of_
     let options = Options { node_config: SETTINGS.to_owned(), ..Options::default() };
     let mut cluster = Cluster::start_with(1, options).await;
     cluster.start_new_node();
-    cluster.connect_store_to(cluster.address(NODE)).await;
     let nodes = format!("--single {}", cluster.address(NODE));
     run(&cluster, 0, &format!("cluster init --skip-wait {nodes} --above {}", 1_u64 << 52));
+    cluster.connect_store_to(cluster.address(NODE)).await;
     let lost = status(&cluster, NODE).await.cluster_id;
     let first = acquire(&cluster, "short --ttl 1h --holder ann");
     assert!(first > 1 << 52);

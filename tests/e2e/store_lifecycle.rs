@@ -47,7 +47,7 @@ async fn status_fails_for_an_unbound_store_and_for_a_cluster_whose_disk_was_roll
     run(&cluster, 0, &format!("health {}", cluster.store_address())).await;
     for line in ["data get job key", "once other -- true", "data prune job", "status"] {
         let line = format!("--endpoints {} {line}", cluster.address(0));
-        assert!(run(&cluster, 69, &line).await.contains("mount its volume"), "{line}");
+        assert!(run(&cluster, 69, &line).await.contains("mount its newest volume"), "{line}");
     }
     // A dead store makes `init` fail, but only after it has bound the other store.
     let stores = format!("--store {},{}", free_address(), cluster.store_address());
@@ -88,6 +88,7 @@ async fn status_fails_for_an_unbound_store_and_for_a_cluster_whose_disk_was_roll
     assert!(run(&cluster, 73, &put("second")).await.contains("another write"));
 
     // The dead store does not hide the marks of the other one. The short timeout can need a retry.
+    let init = format!("{init} --grace-period 0s");
     assert!((0..10).any(|_| {
         cluster.start_wiped(node);
         let output = cluster.command(&Vec::from_iter(init.split(' '))).output().unwrap();
