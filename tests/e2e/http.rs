@@ -126,35 +126,36 @@ async fn wait_for_queue_length(http: &mut HttpConnection, resource: &str, length
 async fn every_method_returns_a_valid_example_for_a_misspelled_request() {
     let cluster = stable_cluster(1).await;
     let (id, mut token) = (BASE64_STANDARD.encode(wire::request_id()), String::new());
-    let mut methods = 0;
+    let mut methods = Vec::new();
     for address in [cluster.address(0), cluster.store_address()] {
-        let mut http = HttpConnection::connect(address).await;
-        let (status, unknown) = http.call("/", json!({})).await;
+        let (status, unknown) = HttpConnection::connect(address).await.call("/", json!({})).await;
         assert_eq!(status, 404);
-        for path in
-            unknown["message"].as_str().unwrap().split_once("POST to ").unwrap().1.split(", ")
-        {
-            let (status, error) = http.call(path, json!({ "lockdelay": "1s" })).await;
-            let example =
-                error["example"].to_string().replace("$(printf done | openssl base64 -A)", "eA==");
-            let example = example.replace("$(openssl rand -base64 16)", &id);
-            let example = example.replace("$REQUEST_ID", &id).replace("$TOKEN", &token);
-            if path.ends_with("Watch") {
-                assert_eq!(status, 415);
-                let mut watch = HttpConnection::connect(address).await;
-                watch.send(path, STREAM, envelope(&example)).await;
-                assert_eq!((watch.raw_response().await.0, watch.envelope().await.0), (200, 0));
-            } else {
-                assert_eq!((status, &error["reason"]), (400, &json!("BAD_FIELD")), "{path}");
-                assert!(error["message"].as_str().unwrap().contains("'lockdelay'"), "{error}");
-                let (status, response) = http.call(path, example.parse().unwrap()).await;
-                assert_eq!(status, 200, "{path}: {example}: {response}");
-                token.extend(response["lease"]["token"].as_str());
-            }
-            methods += 1;
+        let paths = unknown["message"].as_str().unwrap().split_once("POST to ").unwrap().1;
+        methods.extend(paths.split(", ").map(|path| (address, path.to_owned())));
+    }
+    assert_eq!(methods.len(), 13);
+    // The examples of the store need a live lease.
+    methods.sort_by_key(|(_, path)| path.ends_with("Release") || path.ends_with("Cancel"));
+    for (address, path) in &methods {
+        let mut http = HttpConnection::connect(address).await;
+        let (status, error) = http.call(path, json!({ "lockdelay": "1s" })).await;
+        let example =
+            error["example"].to_string().replace("$(printf done | openssl base64 -A)", "eA==");
+        let example = example.replace("$(openssl rand -base64 16)", &id);
+        let example = example.replace("$REQUEST_ID", &id).replace("$TOKEN", &token);
+        if path.ends_with("Watch") {
+            assert_eq!(status, 415);
+            let mut watch = HttpConnection::connect(address).await;
+            watch.send(path, STREAM, envelope(&example)).await;
+            assert_eq!((watch.raw_response().await.0, watch.envelope().await.0), (200, 0));
+        } else {
+            assert_eq!((status, &error["reason"]), (400, &json!("BAD_FIELD")), "{path}");
+            assert!(error["message"].as_str().unwrap().contains("'lockdelay'"), "{error}");
+            let (status, response) = http.call(path, example.parse().unwrap()).await;
+            assert_eq!(status, 200, "{path}: {example}: {response}");
+            token.extend(response["lease"]["token"].as_str());
         }
     }
-    assert_eq!(methods, 13);
 }
 
 #[tokio::test]

@@ -141,7 +141,8 @@ async fn a_rotation_makes_a_stolen_key_useless_and_the_holder_keeps_writing() {
     let (token, old_proof) = (lease.token().get(), lease.proof().unwrap());
     let (endpoints, connector) =
         (vec![cluster.store_address().to_owned()], Arc::new(files.connector("ann")));
-    let config = ClientConfig { endpoints, connector, request_timeout: TIMEOUT, ..Default::default() };
+    let config =
+        ClientConfig { endpoints, connector, request_timeout: TIMEOUT, ..Default::default() };
     let store = StoreClient::with_config(config).unwrap();
     let fenced = store.fenced(&lease);
     fenced.put("k", "with the old key").await.unwrap();
