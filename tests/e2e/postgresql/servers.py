@@ -197,7 +197,7 @@ def start_pair(directory, fsync=False):
 
 
 def fence(connection, resource, token, sequence=0):
-    return connection.execute("select leasehold.fence(%s, %s, %s)", (resource, int(token), sequence)).fetchone()[0]
+    return connection.execute("select leasehold.fence(%s, %s, %s)", (resource, token, sequence)).fetchone()[0]
 
 
 def refused(error, work):

@@ -115,13 +115,20 @@ def fenced(resource, token):
     return {"resource": resource, "token": token, "proof": getattr(token, "proof", None)}
 
 
+def confirmed(call):
+    """Retries a call while the store gets no answer from its cluster, which happens on a busy machine. Nothing was applied then."""
+    return retried(call, lambda error: "cannot ask its cluster" in error.details())
+
+
 def append(store, resource, token, sequence, text, timeout=TIMEOUT):
     mutation = store_pb.Mutation(append=store_pb.Append(key="log", value=text.encode()))
-    return store.Write(store_pb.WriteRequest(**fenced(resource, token), sequence=sequence, mutations=[mutation]), timeout=timeout)
+    request = store_pb.WriteRequest(**fenced(resource, token), sequence=sequence, mutations=[mutation])
+    return confirmed(lambda: store.Write(request, timeout=timeout))
 
 
 def log_of(store, resource, token=None):
-    return store.Get(store_pb.GetRequest(**fenced(resource, token), key="log"), timeout=TIMEOUT).entry.value.decode()
+    request = store_pb.GetRequest(**fenced(resource, token), key="log")
+    return confirmed(lambda: store.Get(request, timeout=TIMEOUT)).entry.value.decode()
 
 
 def bind(address, cluster):
@@ -131,14 +138,14 @@ def bind(address, cluster):
         store_rpc.StoreAdminServiceStub(channel(address)).Adopt(request, timeout=TIMEOUT)
 
 
-def retried(call):
+def retried(call, is_transient=lambda error: error.code() == grpc.StatusCode.UNAVAILABLE):
     """Retries a call while the store is unavailable, as a client library does. Returns its response."""
 
     def once():
         try:
             return [call()]
         except grpc.RpcError as error:
-            if error.code() != grpc.StatusCode.UNAVAILABLE:
+            if not is_transient(error):
                 raise
 
     return wait_for(once, "a store that is available")[0]

@@ -8,7 +8,7 @@ import pytest
 
 from conformance.smoke import store_pb
 from servers import fence, refused
-from stores import UNREPLICATED, Replica, fenced, start_embedded, status, stub
+from stores import UNREPLICATED, Replica, confirmed, fenced, start_embedded, status, stub
 from testkit import LEASEHOLD, TIMEOUT, Client, Daemon, wait_for
 
 RESOURCES = [f"account/{number}" for number in range(6)]
@@ -24,7 +24,7 @@ def backup(directory, cluster):
     old, tokens = start_embedded(cluster), [cluster.acquire(name) for name in RESOURCES]
     for name, token in zip(RESOURCES, tokens):
         puts = [store_pb.Mutation(put=store_pb.Put(key=str(key), value=random.randbytes(1_100))) for key in range(1_000)]
-        stub(old.address).Write(store_pb.WriteRequest(**fenced(name, token), mutations=puts), timeout=TIMEOUT)
+        confirmed(lambda: stub(old.address).Write(store_pb.WriteRequest(**fenced(name, token), mutations=puts), timeout=TIMEOUT))
     Client([], old.address).run("data", "backup", directory / "store.backup")
     saved = values(old.address)
     old.stop()

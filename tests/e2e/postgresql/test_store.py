@@ -498,6 +498,8 @@ def test_stale_writes_and_client_timeouts_produce_a_valid_history(request, clust
     stores = [stub(address) for address in addresses]
     # From now on, the stores believe the proofs of new leases, also after their release. So only the marks refuse tokens.
     [log_of(store, "first", cluster.acquire("first")) for store in stores]
+    # In batches, so that the holders overlap however long a grant takes.
+    tokens = itertools.chain.from_iterable([cluster.acquire("traps") for _ in range(32)] for _ in itertools.count())
     turn, acknowledged, stale, unanswered = threading.Lock(), set(), set(), set()
     is_enough = lambda: min(len(acknowledged), len(stale), len(unanswered)) >= 200
     deadline = time.monotonic() + TIMEOUT
@@ -506,7 +508,7 @@ def test_stale_writes_and_client_timeouts_produce_a_valid_history(request, clust
         choose = random.Random(seed)
         while not is_enough() and time.monotonic() < deadline:
             with turn:
-                token = cluster.acquire("traps")
+                token = next(tokens)
             for sequence in (1, 2, 3):
                 time.sleep(choose.random() * 0.01)
                 for timeout in (choose.choice([choose.random() * 0.002, TIMEOUT]), TIMEOUT):

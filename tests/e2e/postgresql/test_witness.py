@@ -9,7 +9,7 @@ import pytest
 from conformance.smoke import refused as refusal
 from conformance.smoke import store_pb
 from servers import Server, add_standby, fence, install, refused, slow_link
-from stores import UNREPLICATED, Replica, append, fenced, log_of, reason, replicas, retried, start_embedded, status
+from stores import UNREPLICATED, Replica, append, confirmed, fenced, log_of, reason, replicas, retried, start_embedded, status
 from testkit import TIMEOUT, Client, run, wait_for
 
 SKIPPED_REVISIONS = 1 << 40
@@ -24,8 +24,8 @@ def write_and_publish(cluster, store, resource, token, sequence, text):
 
 
 def final_reason(call):
-    """Why a call is refused once the store can use its database and its cluster again. No attempt may succeed."""
-    return wait_for(lambda: {reason(call)} - {"DATABASE_UNAVAILABLE", "CLUSTER_UNAVAILABLE"}, "a final refusal").pop()
+    """Why a call is refused once the store can use its database again. No attempt may succeed."""
+    return wait_for(lambda: {reason(call)} - {"DATABASE_UNAVAILABLE"}, "a final refusal").pop()
 
 
 def wait_until_unbound(store):
@@ -107,7 +107,9 @@ def test_a_running_store_forgets_its_confirmations_when_a_restore_loses_only_a_m
         with cluster.stopped():
             restore()
             retried(lambda: status(store))
-            wait_for(lambda: {reason(lambda: late(token)) for token in (old, int(old))} == {"CLUSTER_UNAVAILABLE"}, "a question to the cluster")
+            for token in old, int(old):
+                request = store_pb.WriteRequest(**fenced("job", token))
+                wait_for(lambda: reason(lambda: store.Write(request, timeout=TIMEOUT)) == "CLUSTER_UNAVAILABLE", "a question to the cluster")
         assert {final_reason(lambda: late(token)) for token in (old, int(old))} == {"STALE_TOKEN"}
         append(store, "job", new, 1, ", new")
         assert log_of(store, "job") == "old, new"
@@ -161,6 +163,7 @@ def test_only_one_of_a_database_and_its_promoted_copy_stays_bound(primary, stand
         copy = Server(primary.directory, "copy")
         primary.run("pg_basebackup", "-h", primary.directory, "-p", primary.port, "-U", "postgres", "-D", copy.data, "-R", "-c", "fast", "--no-sync")
         copy.start().run("pg_ctl", "-D", copy.data, "-w", "promote")
+        copy.set_standby_names("")
         clone = Replica(cluster, copy.url("store"), UNREPLICATED).stub()
         assert log_of(clone, "job", old) == "old"
         new = cluster.acquire("job")
@@ -214,7 +217,7 @@ def test_the_store_prunes_past_a_long_lived_lease_and_old_tokens_stay_refused(pr
 
         def is_pruned():
             list(threads.map(finish_order, [f"order/{next(numbers)}" for _ in range(100)]))
-            return not primary.sql("select from leasehold.mark where resource = 'order/0'")
+            return not primary.sql("select 1 from leasehold.mark where resource = 'order/0'")
 
         with ThreadPoolExecutor(32) as threads:
             wait_for(is_pruned, "a prune")
@@ -232,7 +235,7 @@ def test_a_delayed_write_without_a_sequence_cannot_undo_a_later_one(primary, clu
 
         def write(since, *mutations):
             request = store_pb.WriteRequest(**fenced("job", token), mutations=mutations, unchanged_since=since)
-            return next(stores).Write(request, timeout=TIMEOUT).revision
+            return confirmed(lambda: next(stores).Write(request, timeout=TIMEOUT)).revision
 
         def conflict(since, *mutations):
             _, info = refusal(lambda: write(since, *mutations))
