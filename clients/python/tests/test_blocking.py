@@ -108,14 +108,15 @@ def test_an_observer_sees_each_leader_and_note(client, resource):
 
 
 def test_the_store_saves_values_and_refuses_a_stale_holder(cluster, client, resource):
-    with pytest.raises(LeaseLost, match="the store refused"), client.acquire(resource, ttl=3600) as lease:
+    with pytest.raises(LeaseLost), client.acquire(resource, ttl=3600) as lease:
         fenced = Store().fenced(lease)
         fenced.put("text", "größe")
         fenced.put("bytes", b"\xff")
         assert (fenced.get("text"), fenced.get("bytes")) == ("größe".encode(), b"\xff")
         fenced.delete("bytes")
         assert fenced.get("bytes") is None
-        # The store has seen a later holder, and this client does not know it yet.
+        # The store has seen a later holder, and a grant does not know that its lease has ended.
+        fenced = Store().fenced(lease.grant())
         cluster.force_release(lease)
         later = cluster.run("acquire", resource, "--ttl", "1h", "--wait", "60s").strip()
         cluster.run("data", "put", resource, "text", "later", "--token", later)
