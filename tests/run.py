@@ -105,17 +105,17 @@ def cpu_bound_suites(seed, profile):
         "torn_tails_cut": 1,  # typically 3 or 4
         "denials_on_open_streams": 1_000,
         "bad_proofs_refused": 1_000,
-        "token_skips": 300,
-        "proof_keys_rotated": 50,
+        "token_skips": 200,
+        "proof_keys_rotated": 60,
         "too_large_tokens_refused": 200,
         "other_resource_tokens_refused": 200,
         "shared_writes_refused": 200,
         "forgeries_with_proof_refused": 300,
         "forgeries_without_proof_refused": 300,
         "store_rollbacks": 20,
-        "clones_started": 10,
+        "clones_started": 5,
         "adoptions": 15,
-        "cluster_rollbacks": 40,
+        "cluster_rollbacks": 30,
     }
     # A third of the seeds must reach a fifth of each count, because rare events are not spread evenly.
     per_sweep = {"seeds": sweep} | {counter: least / 5 if profile == "debug" else least for counter, least in per_120_seeds.items()}

@@ -29,7 +29,7 @@ pub struct Stats {
 }
 
 /// Minimum counts per thousand seeds, about a third of the typical values.
-const EXPECTED: [(&str, u64); 55] = [
+const EXPECTED: [(&str, u64); 54] = [
     ("grants", 12_000),
     ("shared leases", 2_000),
     ("slots", 2_000),
@@ -71,8 +71,7 @@ const EXPECTED: [(&str, u64); 55] = [
     ("nodes that noticed their removal", 20),
     ("token skips", 1_000),
     ("proof keys rotated", 200),
-    ("tokens denied by the cluster", 500),
-    ("calls refused without the cluster", 50),
+    ("tokens denied by the cluster", 1_000),
     ("too large tokens refused", 1_000),
     ("tokens of another resource refused", 1_000),
     ("shared tokens refused in a write", 1_000),
@@ -81,7 +80,7 @@ const EXPECTED: [(&str, u64); 55] = [
     ("released tokens refused", 1_000),
     ("store rollbacks", 100),
     ("old copies unbound", 50),
-    ("clones started", 50),
+    ("clones started", 30),
     ("clones unbound", 25),
     ("adoptions", 50),
     ("cluster rollbacks", 200),
@@ -149,8 +148,6 @@ impl Stats {
                 let is_denied = read.outcome.refused().zip(read.token);
                 let is_denied = is_denied.is_some_and(|(no, token)| no.is_unconfirmed(token));
                 self.count_many("tokens denied by the cluster", is_denied.into());
-                let is_unavailable = read.outcome.refuses("CLUSTER_UNAVAILABLE");
-                self.count_many("calls refused without the cluster", is_unavailable.into());
             }
             SimEvent::Forged { attempt, is_accepted: false } => {
                 self.count(match attempt.forgery {

@@ -20,7 +20,7 @@ use super::event::{SimEvent, StoreSummary};
 use super::fault_free::clocks;
 use super::network::Host;
 use super::oracles::Violation;
-use super::plan::Rollback;
+use super::plan::{Mutation, Rollback};
 use super::process::{self, true_time};
 use super::random::SeededRandom;
 use super::recovery::new_violation;
@@ -36,10 +36,17 @@ impl World {
     pub(super) async fn run_rollbacks(&mut self, rollback: Rollback) -> Result<(), Violation> {
         self.wait_for_published_counter().await?;
         let mut snapshots = Vec::new();
+        // With these bugs, a clone never loses its race, and would block the rest of the run.
+        let has_clones = !matches!(
+            self.plan.mutation,
+            Some(Mutation::StoreTrustsItsDisk | Mutation::CounterIsHidden)
+        );
         while true_time() < self.plan.fault_phase {
             match rollback {
                 Rollback::Cluster => self.revert_cluster().await?,
-                Rollback::Store if self.rng.u8(..3) == 0 => self.clone_store().await?,
+                Rollback::Store if has_clones && self.rng.u8(..3) == 0 => {
+                    self.clone_store().await?
+                }
                 Rollback::Store => self.revert_store(&mut snapshots).await?,
             }
         }

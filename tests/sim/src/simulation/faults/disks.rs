@@ -30,6 +30,9 @@ impl World {
         }
         machine.power_fails = Some(if large { PowerCut::Tearing } else { PowerCut::Random });
         self.reporter.emit(SimEvent::DiskFaultInjected { node: id });
+        if large {
+            self.propose_large_batch();
+        }
         let after = self.ms(if large { 1_000..4_000 } else { 100..2_000 });
         self.schedule_in(after, Action::KillNode(id, true));
         Some(match large {

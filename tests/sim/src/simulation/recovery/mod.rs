@@ -195,6 +195,22 @@ impl World {
         Err(new_violation("L1 a free resource is granted", format!("{roles:?}")))
     }
 
+    /// Proposes several claims at once, and abandons them. They make a log write that a power cut
+    /// can tear, and they expire at the same moment.
+    pub(super) fn propose_large_batch(&mut self) {
+        let Some(leader) = self.leader() else { return };
+        for _ in 0..5 {
+            let id = self.rng.u128(..);
+            let resource = format!("{}{id:0>240}", security::CONTESTED);
+            let ask = claim(0, &resource, Duration::from_secs(1), Duration::ZERO);
+            let ask = Acquire { request: RequestId::from_bytes(id.to_le_bytes()), ..ask };
+            // A full queue only makes the batch smaller.
+            if let Ok(proposal) = leader.propose(Source::NODE, Command::Acquire(ask)) {
+                process::spawn_in(process::WORLD, async move { drop(proposal.await) });
+            }
+        }
+    }
+
     /// Retries a command until it is answered.
     async fn propose_with_retry(&mut self, command: Command) -> Result<(), Violation> {
         let end = true_time() + self.leader_timeout();
