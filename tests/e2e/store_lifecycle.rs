@@ -47,7 +47,8 @@ async fn status_fails_for_an_unbound_store_and_for_a_cluster_whose_disk_was_roll
     run(&cluster, 0, &format!("health {}", cluster.store_address())).await;
     for line in ["data get job key", "once other -- true", "data prune job", "status"] {
         let line = format!("--endpoints {} {line}", cluster.address(0));
-        assert!(run(&cluster, 69, &line).await.contains("mount its newest volume"), "{line}");
+        let printed = run(&cluster, 69, &line).await;
+        assert!(printed.contains("mount its newest volume"), "{line}: {printed}");
     }
     // A dead store makes `init` fail, but only after it has bound the other store.
     let stores = format!("--store {},{}", free_address(), cluster.store_address());
