@@ -283,8 +283,12 @@ impl LeaseState {
             Command::ShortenGracePeriod { remaining_ms } => {
                 Ok(self.shorten_grace_period(*remaining_ms))
             }
-            Command::SwapStoreCounter { id, from, to } => Ok(self.stores.swap(*id, *from, *to)),
-            Command::RotateProofKey => Ok(self.stores.rotate_proof_key()),
+            Command::SwapStoreCounter { id, from, to } => {
+                Ok(Answer::Swapped { done: self.stores.swap(*id, *from, *to) })
+            }
+            Command::RotateProofKey => {
+                Ok(Answer::Rotated { epoch: self.stores.rotate_proof_key() })
+            }
             Command::Pulse => Ok(Answer::Pulsed),
             Command::Renew(_) => unreachable!("renewals were applied first"),
         };

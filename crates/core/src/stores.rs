@@ -3,8 +3,6 @@
 
 use alloc::collections::BTreeMap;
 
-use crate::command::Answer;
-
 /// The maximum number of databases. Retired ones count too, because they are never forgotten.
 pub(crate) const STORE_COUNTERS_MAX: usize = 10_000;
 
@@ -29,19 +27,21 @@ pub(crate) struct Stores {
 }
 
 impl Stores {
-    pub(crate) fn swap(&mut self, id: u64, from: Option<StoreCounter>, to: StoreCounter) -> Answer {
+    /// Returns whether the counter was changed.
+    pub(crate) fn swap(&mut self, id: u64, from: Option<StoreCounter>, to: StoreCounter) -> bool {
         let stored = self.counters.get(&id).copied();
         let has_room = self.counters.len() < STORE_COUNTERS_MAX;
         let done = stored == from && stored.map_or(has_room, |stored| !stored.is_retired);
         if done {
             self.counters.insert(id, to);
         }
-        Answer::Swapped { done }
+        done
     }
 
-    pub(crate) fn rotate_proof_key(&mut self) -> Answer {
+    /// Returns the new epoch.
+    pub(crate) fn rotate_proof_key(&mut self) -> u64 {
         // Each rotation takes a revision, so the revisions are exhausted first.
         self.proof_epoch = self.proof_epoch.saturating_add(1);
-        Answer::Rotated { epoch: self.proof_epoch }
+        self.proof_epoch
     }
 }

@@ -1788,7 +1788,7 @@ pub struct StaleRefusal {
     pub resource: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]
     pub token: u64,
-    /// The token of the high-water mark, or the store's floor.
+    /// The token of the high-water mark, or the store's floor. Not above `token` if the cluster has denied the token.
     #[prost(uint64, tag = "3")]
     pub mark: u64,
     /// The client. Empty unless the caller has the `force` permission for the resource.

@@ -481,7 +481,7 @@ pub struct Lease {
     /// permission on the resource. Empty if the owner is anonymous.
     #[prost(string, tag = "13")]
     pub principal: ::prost::alloc::string::String,
-    /// An operator has revoked the lease. It stays valid for `valid_for`, but no renewal extends it. Stop the work, and release
+    /// An operator or a store has revoked the lease. It stays valid for `valid_for`, but no renewal extends it. Stop the work, and release
     /// the lease. If the work has not begun, cancel the claim, and acquire again with a new request id.
     #[prost(bool, tag = "14")]
     pub is_revoked: bool,
@@ -1116,7 +1116,7 @@ pub enum EventKind {
     Expired = 4,
     /// The claim's note has changed.
     NoteSet = 5,
-    /// An operator has revoked the lease. It is still held, until RELEASED or EXPIRED follows. Of shared leases with one token,
+    /// An operator or a store has revoked the lease. It is still held, until RELEASED or EXPIRED follows. Of shared leases with one token,
     /// only the oldest 4,096 get this event.
     Revoked = 6,
     /// The waiting claim was marked as disconnected. A client that gets this event for its own claim must renew the claim.

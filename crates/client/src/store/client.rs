@@ -13,16 +13,15 @@ use leasehold_api::pb::store::v1::store_service_client::StoreServiceClient;
 use leasehold_api::proof_to_wire;
 use leasehold_net::Channel;
 use leasehold_types::{
-    BadField, CheckedWrite, ClusterId, Fault, FencingToken, GrantProof, PAGE_BYTES_MAX,
-    StoreRefusal,
+    BadField, ClusterId, Fault, FencingToken, GrantProof, PAGE_BYTES_MAX, StoreRefusal,
 };
 use tonic::{Response, Status};
 
 use crate::config::{CheckedConfig, ClientConfig};
 use crate::error::Error;
 use crate::store::batch::write_batch;
-use crate::store::types::{Entry, Mutation, ReadResult, StoreStatus, WriteResult};
-use crate::store::unnumbered::{Idempotent, Queues, UnnumberedWriter};
+use crate::store::queues::Queues;
+use crate::store::types::{Entry, Mutation, ReadResult, StoreStatus};
 use crate::transport::channels::Link;
 use crate::transport::pages::{PAGE_SIZE, next_page};
 use crate::transport::retry::Retrier;
@@ -143,36 +142,6 @@ impl StoreClient {
             return Err(StoreRefusal::WrongDatabase.into());
         }
         Ok(*database_id.get_or_init(|| id))
-    }
-
-    /// Applies mutations atomically, under an explicit token and sequence number.
-    ///
-    /// With a sequence of 1 or more, an unanswered write is retried, because the store deduplicates
-    /// it. With sequence 0, a write is sent as by [`fenced_by`](Self::fenced_by). It then usually
-    /// takes two round trips, because this method does not remember the resource's revision.
-    ///
-    /// # Errors
-    /// * [`Error::BadField`] if `resource` or a mutation is invalid.
-    /// * [`Error::Store`] if the store refuses the write, for example because the token or sequence
-    ///   is stale, or an expected version does not match.
-    /// * [`Error::Denied`] if the client lacks the `write` permission, or the proof of another
-    ///   principal's lease.
-    /// * [`Error::Fault`] if there is no definite response. The write may have been applied.
-    pub async fn write_with(
-        &self,
-        resource: &str,
-        token: FencingToken,
-        sequence: u64,
-        mutations: Vec<Mutation>,
-    ) -> Result<WriteResult, Error> {
-        let request = write_request(resource, token, sequence, mutations);
-        CheckedWrite::try_from(request.clone())?;
-        let timeout = self.retrier().config.request_timeout;
-        let outcome = match sequence {
-            0 => UnnumberedWriter::default().write(self, request, Idempotent::No, |_| ()).await,
-            _ => self.write_all(vec![request], timeout, |_| true, |_| ()).await.remove(0),
-        };
-        outcome.map(WriteResult::from)
     }
 
     /// Sends validated writes in order. See [`write_batch`].

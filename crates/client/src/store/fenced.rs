@@ -63,6 +63,36 @@ struct OwnLease {
 }
 
 impl StoreClient {
+    /// Applies mutations atomically, under an explicit token and sequence number.
+    ///
+    /// With a sequence of 1 or more, an unanswered write is retried, because the store deduplicates
+    /// it. With sequence 0, a write is sent as by [`fenced_by`](Self::fenced_by). It then usually
+    /// takes two round trips, because this method does not remember the resource's revision.
+    ///
+    /// # Errors
+    /// * [`Error::BadField`] if `resource` or a mutation is invalid.
+    /// * [`Error::Store`] if the store refuses the write, for example because the token or sequence
+    ///   is stale, or an expected version does not match.
+    /// * [`Error::Denied`] if the client lacks the `write` permission, or the proof of another
+    ///   principal's lease.
+    /// * [`Error::Fault`] if there is no definite response. The write may have been applied.
+    pub async fn write_with(
+        &self,
+        resource: &str,
+        token: FencingToken,
+        sequence: u64,
+        mutations: Vec<Mutation>,
+    ) -> Result<WriteResult, Error> {
+        let request = write_request(resource, token, sequence, mutations);
+        CheckedWrite::try_from(request.clone())?;
+        let timeout = self.retrier().config.request_timeout;
+        let outcome = match sequence {
+            0 => UnnumberedWriter::default().write(self, request, Idempotent::No, |_| ()).await,
+            _ => self.write_all(vec![request], timeout, |_| true, |_| ()).await.remove(0),
+        };
+        outcome.map(WriteResult::from)
+    }
+
     /// Returns a handle for reads and writes under a lease. The handle adds the token, the sequence
     /// number and the cluster id to each request. Writes keep their order, even if the same lease
     /// has several handles. Call this method inside a tokio runtime.

@@ -3,5 +3,6 @@
 mod batch;
 pub(crate) mod client;
 pub(crate) mod fenced;
+mod queues;
 pub(crate) mod types;
 mod unnumbered;

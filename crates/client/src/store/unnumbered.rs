@@ -5,15 +5,11 @@
 //! current revision, and the sender at once sends the write again with it. Only a call that is
 //! still running does that. So a write that was given up never undoes a later one.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use leasehold_api::pb::store::v1 as pb;
 use leasehold_types::{Fault, StoreRefusal};
-use parking_lot::Mutex;
-use tokio::time::Instant;
 
 use crate::error::Error;
 use crate::store::batch::refused_retry;
@@ -25,49 +21,6 @@ use crate::transport::write_stream::WriteOutcome;
 pub(super) enum Idempotent {
     Yes,
     No,
-}
-
-/// The queues of a client, by resource and token. A queue sends one write at a time, because
-/// concurrent ones would refuse each other. It exists only while it has writes, and counts them.
-#[derive(Debug, Default)]
-pub(super) struct Queues(Mutex<BTreeMap<(String, u64), (Queue, usize)>>);
-
-/// A FIFO lock.
-type Queue = Arc<tokio::sync::Mutex<History>>;
-
-/// What a write learns from the earlier writes of its queue.
-#[derive(Debug, Default)]
-struct History {
-    revision: u64,
-    /// When the last fault has ended a write.
-    failed_at: Option<Instant>,
-}
-
-/// A write's membership in a queue.
-struct Place<'a> {
-    queues: &'a Queues,
-    name: (String, u64),
-    queue: Queue,
-}
-
-impl Queues {
-    fn join(&self, request: &pb::WriteRequest) -> Place<'_> {
-        let (name, mut all) = ((request.resource.clone(), request.token), self.0.lock());
-        let (queue, writes) = all.entry(name.clone()).or_default();
-        *writes += 1;
-        Place { queues: self, name, queue: Arc::clone(queue) }
-    }
-}
-
-impl Drop for Place<'_> {
-    fn drop(&mut self) {
-        let mut all = self.queues.0.lock();
-        let (_, writes) = all.get_mut(&self.name).expect("a queue exists while it has writes");
-        *writes -= 1;
-        if *writes == 0 {
-            all.remove(&self.name);
-        }
-    }
 }
 
 /// Sends the writes of one handle, and remembers the revision of its resource.

@@ -184,9 +184,8 @@ impl Intervener {
                     _ = self.raise_floor(next_token).await;
                 }
                 Some(_) if rng.u8(..10) == 0 => {
-                    if self.admin.rotate_proof_key().await.is_ok() {
-                        self.reporter.emit(SimEvent::ProofKeyRotated);
-                    }
+                    let rotated = self.admin.rotate_proof_key().await;
+                    rotated.into_iter().for_each(|_| self.reporter.emit(SimEvent::ProofKeyRotated));
                 }
                 Some(ClaimAnswer { resource, state: ClaimState::Held { token }, .. }) => {
                     _ = self.admin.revoke(resource.as_str(), token, "a simulation").await;
