@@ -63,6 +63,8 @@ impl AsyncRuntime for SimRuntime {
         // Disable tokio's event interval and cooperative task budgets. Both count polls, and an
         // unbiased `select!` makes that count random.
         builder.event_interval(u32::MAX).on_thread_park(time::advance);
+        // With one thread, a caller can wait for all earlier blocking work by queueing behind it.
+        builder.max_blocking_threads(1);
         builder.build().expect("a runtime without drivers builds").block_on(unconstrained(future))
     }
 

@@ -226,6 +226,14 @@ impl http_body::Body for IncomingBody {
     }
 }
 
+/// Blocks the simulation until tokio's blocking thread is idle. A node encodes a backup there, and
+/// virtual time would otherwise advance by a random amount meanwhile.
+fn wait_for_blocking_work() {
+    let (done, idle) = std::sync::mpsc::channel::<()>();
+    drop(tokio::task::spawn_blocking(move || drop(done)));
+    idle.recv().expect_err("the sender is only dropped");
+}
+
 /// Answers a call with a production service, until the response is complete or the client is gone.
 pub(crate) async fn answer<S>(mut service: S, call: Call, connection: u64, bug: Option<BugInjector>)
 where
@@ -242,6 +250,7 @@ where
         interceptor: interceptor.clone(),
         _open: None,
     };
+    let uses_thread = head.uri.path().ends_with("AdminService/Backup");
     let mut request = http::Request::from_parts(head, Body::new(body));
     let caller = match from {
         Host::Client(id) => Caller::from_number(id),
@@ -253,7 +262,15 @@ where
         None => CallInfo::without_port(Principal::ANONYMOUS, None, source),
     });
     let answering = async {
-        let Ok(answer) = service.call(request).await;
+        let mut call = pin!(service.call(request));
+        let Ok(answer) = poll_fn(|context| match call.as_mut().poll(context) {
+            Poll::Pending if uses_thread => {
+                wait_for_blocking_work();
+                call.as_mut().poll(context)
+            }
+            polled => polled,
+        })
+        .await;
         let (head, body) = answer.into_parts();
         interceptor.as_ref().inspect(|interceptor| interceptor.headers(&head.headers));
         response.send(HttpPart::Head(Box::new(head)));
