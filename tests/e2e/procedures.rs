@@ -1,7 +1,9 @@
 //! A model-based test of an operator's procedures beside live holders, with real processes.
 //!
-//! * Once the store must refuse a token, it never accepts that token.
-//! * The store refuses no live holder, unless a command has said so. `status` then names the lease.
+//! * Once the store must refuse a token, it never accepts that token. It accepts no forged token.
+//! * The store refuses no live holder, unless a command has said so or the cluster went back. That
+//!   lease is then revoked, and no other.
+//! * A store is unbound if it went back, is a clone or was replaced. A healthy store stays bound.
 //! * A command exits with 0 only if it did what was asked. A refused command changes nothing.
 //!
 //! To add a step, add a variant of [`Event`] or [`Command`], and use it in [`SCRIPTS`].
@@ -9,8 +11,11 @@
 mod commands;
 mod model;
 mod proxy;
+mod rollbacks;
 mod system;
+mod tokens;
 
+use futures_util::future::join_all;
 use proptest::collection::vec;
 use proptest::sample::select;
 use proptest::strategy::{Just, Strategy};
@@ -31,6 +36,7 @@ enum Step {
 }
 
 const INIT: Step = Run(Init { grace_period_ms: None }, &[]);
+const INIT_WITHOUT_GRACE_PERIOD: Step = Run(Init { grace_period_ms: Some(0) }, &[]);
 const INIT_WITH_GRACE_PERIOD: Step = Run(Init { grace_period_ms: Some(1) }, &[]);
 
 /// Each script leads to rare states. Random steps alone would need minutes to reach them, because
@@ -60,16 +66,13 @@ const SCRIPTS: &[&[Step]] = &[
         Run(Adopt, &[]),
         INIT,
         Run(RestoreStore, &[AcquireSlot]),
-        Run(RevokeRefused, &[]),
         Do(&[AcquireExclusive, Write]),
     ],
     &[
         Do(&[AcquireShared, AcquireShared, AcquireSlot, Write]),
         Run(CorrectFloor(None), &[AcquireExclusive]),
-        Run(RevokeRefused, &[]),
         Do(&[AcquireShared, AcquireOrders, Write]),
         Run(CorrectFloor(Some("order/")), &[AcquireOrders, WriteLate]),
-        Run(RevokeRefused, &[]),
     ],
     &[
         Do(&[AcquireSlot, Write]),
@@ -101,12 +104,13 @@ const SCRIPTS: &[&[Step]] = &[
         Repair,
         Do(&[EmptyNode]),
         INIT,
+        INIT_WITHOUT_GRACE_PERIOD,
         Do(&[AcquireShared]),
         Run(Adopt, &[]),
         Run(Prune("job/"), &[]),
         Do(&[EmptyNode]),
         INIT,
-        Run(Init { grace_period_ms: Some(0) }, &[]),
+        INIT_WITHOUT_GRACE_PERIOD,
         INIT_WITH_GRACE_PERIOD,
         Do(&[AcquireSlot]),
         Repair,
@@ -119,7 +123,24 @@ const SCRIPTS: &[&[Step]] = &[
         Repair,
         Do(&[RestartNode, AcquireExclusive, Write, WriteLate]),
     ],
+    &[
+        Do(&[AcquireShared, AcquireExclusive, Write, AcquireSlot, Forge, SnapshotStore]),
+        Do(&[AcquireExclusive, Write, RevertStore]),
+        INIT,
+        Run(Adopt, &[]),
+        Do(&[AcquireExclusive, Write, RevertStore]),
+    ],
+    &[
+        Do(&[AcquireSlot, AcquireExclusive, Write, SnapshotCluster]),
+        Do(&[AcquireExclusive, Write]),
+        Do(&[RevertCluster]),
+        Do(&[AcquireExclusive, Write, WriteLate, StartClone]),
+        Do(&[AcquireExclusive, ReleaseNewest, SnapshotStore, WriteLate]),
+    ],
 ];
+
+/// This many systems run at the same time, because some steps mostly wait for the store's polls.
+const SYSTEMS: usize = 5;
 
 const REQUIRED_STATES: &[&str] = &[
     "a late write is refused",
@@ -136,8 +157,17 @@ const REQUIRED_STATES: &[&str] = &[
     "a backup of an unbound store is refused",
     "a restore locks out a holder",
     "a restore brings back values",
-    "status names a refused lease",
+    "a refused lease is revoked",
     "a revocation covers two readers",
+    "a forged token is refused",
+    "an ended lease is refused without a mark",
+    "an old copy is unbound",
+    "an old copy lacks the mark that refuses a token",
+    "adopt binds an old copy",
+    "a replaced store returns",
+    "a clone is unbound",
+    "a cluster that went back revives a stale lease",
+    "a cluster that went back grants a new token",
     "a mistyped floor is lowered",
     "a mistyped prefix floor is lowered",
     "a restore is refused for a store with marks",
@@ -154,16 +184,22 @@ const REQUIRED_STATES: &[&str] = &[
     "a grace period keeps init from binding",
     "a mark keeps init from creating a cluster",
     "a prefix floor keeps init from creating a cluster",
+    "a store's poll keeps init from creating a cluster",
 ];
 
-/// All scripts in a random order. Random steps from any script follow each of them.
-fn sequences() -> impl Strategy<Value = Vec<Step>> {
+/// All scripts in a random order, dealt out to the systems. Random steps from any script follow
+/// each of them.
+fn sequences() -> impl Strategy<Value = [Vec<Step>; SYSTEMS]> {
     // The flag is always true, until proptest shrinks a failure.
     let part = (proptest::bool::weighted(1.0), vec(select(SCRIPTS.concat()), 0..7));
     (vec(part, SCRIPTS.len()), Just(SCRIPTS.to_vec()).prop_shuffle()).prop_map(
         |(parts, scripts)| {
             let kept = parts.into_iter().zip(scripts).filter(|((is_kept, _), _)| *is_kept);
-            kept.flat_map(|((_, random), script)| [&[Repair], script, &random].concat()).collect()
+            let mut sequences = [const { Vec::new() }; SYSTEMS];
+            for (at, ((_, random), script)) in kept.enumerate() {
+                sequences[at % SYSTEMS].extend([&[Repair], script, &random].concat());
+            }
+            sequences
         },
     )
 }
@@ -194,13 +230,15 @@ async fn apply(system: &mut System<'_>, step: Step) {
 #[test]
 fn no_procedure_revives_a_stale_token_or_silently_locks_out_a_holder() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    leasehold_sequences::check(1, sequences(), REQUIRED_STATES, |steps, states| {
-        println!("--- a new sequence");
-        runtime.block_on(async {
-            let mut system = System::start(states).await;
-            for step in steps {
-                apply(&mut system, step).await;
-            }
-        });
+    leasehold_sequences::check(1, sequences(), REQUIRED_STATES, |sequences, states| {
+        println!("--- new sequences");
+        runtime.block_on(join_all(sequences.into_iter().enumerate().map(
+            async |(number, steps)| {
+                let mut system = System::start(number, states).await;
+                for step in steps {
+                    apply(&mut system, step).await;
+                }
+            },
+        )));
     });
 }

@@ -1,16 +1,17 @@
 //! The operator's commands. Each function checks what the help text of its command promises.
 
-use std::collections::BTreeSet;
 use std::process::Output;
 
+use leasehold_api::pb::admin::v1::NodeInfoRequest;
+use leasehold_api::pb::admin::v1::admin_service_client::AdminServiceClient;
 use leasehold_api::pb::store::v1::store_admin_service_client::StoreAdminServiceClient;
 use leasehold_api::pb::store::v1::{AdoptRequest, PruneRequest};
-use leasehold_types::RequestId;
 use prost::Message;
 use serde_json::Value;
 
-use super::model::{Cluster, Model, Store};
+use super::model::{Cluster, Store};
 use super::system::{Event, System};
+use crate::harness::timing::eventually;
 use crate::harness::wire;
 
 /// A command prints this if it makes the store refuse live holders.
@@ -33,8 +34,6 @@ pub(super) enum Command {
     EndGracePeriod,
     /// Sets a mistyped floor, for the store or for a prefix, and lowers it again.
     CorrectFloor(Option<&'static str>),
-    /// Revokes the leases that `status` reports as refused. Their holders then release them.
-    RevokeRefused,
 }
 
 /// Runs a command if it is possible, and then checks the invariants.
@@ -68,7 +67,6 @@ pub(super) async fn run(system: &mut System<'_>, command: Command, meanwhile: &[
         (Command::CorrectFloor(prefix), Some(cluster)) if model.store_serves() => {
             correct_floor(system, cluster, prefix, meanwhile).await;
         }
-        (Command::RevokeRefused, _) if model.store_serves() => revoke_refused(system).await,
         _ => return,
     }
     system.check_invariants().await;
@@ -108,6 +106,30 @@ async fn ensure_cluster(
     output
 }
 
+/// Whether the empty node has seen a request for another cluster. A bound store sends one soon.
+async fn was_polled(system: &System<'_>) -> bool {
+    let mut node = AdminServiceClient::new(wire::channel(system.processes.nodes[0].address));
+    let settled = async || {
+        let info = node.node_info(NodeInfoRequest {}).await.ok()?.into_inner();
+        let was_polled = !info.expected_cluster_id.is_empty();
+        (was_polled || system.model.store.is_unbound()).then_some(was_polled)
+    };
+    eventually("a poll of the store", settled).await
+}
+
+/// The option that names the replaced database. Only a cluster with several databases needs it.
+async fn replaces(system: &System<'_>, cluster: &Cluster) -> String {
+    let in_use = system.counters().await.values().filter(|it| !it.is_retired).count();
+    let database = cluster.database.filter(|_| in_use > 1);
+    database.map_or(String::new(), |id| format!(" --replaces {id:016x}"))
+}
+
+/// Records that a command has replaced the cluster's database.
+fn retire(system: &mut System<'_>) {
+    let cluster = system.model.cluster.as_mut().unwrap();
+    cluster.retired.extend(cluster.database);
+}
+
 async fn init(system: &mut System<'_>, grace_period_ms: Option<u64>, meanwhile: &[Event]) {
     let (states, store) = (system.states, system.model.store.clone());
     let mut line =
@@ -123,6 +145,10 @@ async fn init(system: &mut System<'_>, grace_period_ms: Option<u64>, meanwhile: 
             let status = system.cli("status", &[]).await;
             assert!(format!("{status:?}").contains("--grace-period"), "{status:?}");
             return assert_refused(&system.cli(&line, &[]).await, 2, "has seen the token");
+        }
+        None if grace_period_ms.is_none() && was_polled(system).await => {
+            states.reach("a store's poll keeps init from creating a cluster");
+            return assert_refused(&system.cli(&line, &[]).await, 2, "--grace-period");
         }
         Some(cluster) if cluster.grace_period_ms < requested => {
             return assert_refused(&system.cli(&line, &[]).await, 2, "had a grace period of");
@@ -152,8 +178,10 @@ async fn adopt(system: &mut System<'_>, cluster: Cluster, meanwhile: &[Event]) {
     let (states, model) = (system.states, &system.model);
     let (last_token, was_bound) = (model.last_token(), model.store_serves());
     let is_empty = !was_bound && !model.store.has_seen_a_token();
+    let lacks_marks = is_empty || model.store.is_unbound();
     let has_holders = model.live.iter().any(|it| it.token > model.announced);
-    let output = system.cli(&format!("data adopt {}", cluster.id), meanwhile).await;
+    let line = format!("data adopt {}{}", cluster.id, replaces(system, &cluster).await);
+    let output = system.cli(&line, meanwhile).await;
     if meanwhile.iter().any(|it| matches!(it, Event::EmptyStore)) {
         states.reach("the store is emptied during adopt");
         assert!(!output.status.success(), "{output:?}");
@@ -163,7 +191,14 @@ async fn adopt(system: &mut System<'_>, cluster: Cluster, meanwhile: &[Event]) {
         StoreAdminServiceClient::new(channel).adopt(request).await.unwrap_err();
         return;
     }
-    let state = match (is_empty, was_bound) {
+    states.reach_if(lacks_marks && !is_empty, "adopt binds an old copy");
+    if was_bound {
+        let counter_id = system.store_status().await.counter_id;
+        assert_eq!(cluster.database, Some(counter_id), "a bound store must not change");
+    } else {
+        retire(system);
+    }
+    let state = match (lacks_marks, was_bound) {
         (true, _) if system.model.store.is_unbound() => "adopt locks out a holder",
         (true, _) => "adopt distrusts the unused store of a lost cluster",
         (_, true) => "adopt keeps the holders of a bound store",
@@ -171,13 +206,15 @@ async fn adopt(system: &mut System<'_>, cluster: Cluster, meanwhile: &[Event]) {
     };
     states.reach_if(has_holders, state);
     let (model, floor) = (&mut system.model, success(&output)["floor"].as_u64().unwrap());
-    assert_eq!(says(&output, ANNOUNCEMENT), is_empty && cluster.has_granted, "{output:?}");
-    assert_eq!(says(&output, "has changed nothing"), was_bound, "{output:?}");
-    if is_empty {
+    // Without holders, it depends on whether a new leader has skipped tokens.
+    if has_holders || !lacks_marks {
+        assert_eq!(says(&output, ANNOUNCEMENT), lacks_marks, "{output:?}");
+    }
+    if lacks_marks {
         model.announced = last_token;
     }
     // An earlier announcement may have been about the floor of a prefix.
-    let highest_refused = if is_empty { last_token } else { cluster.above };
+    let highest_refused = if lacks_marks { last_token } else { cluster.above };
     assert!(floor > highest_refused, "the floor {floor} is too low");
     model.store.cluster_id = cluster.id;
     model.fence_off(|it| it.token < floor);
@@ -251,31 +288,6 @@ async fn correct_floor(
     model.fence_off(|it| it.resource.starts_with(prefix) && it.token <= last_token);
 }
 
-async fn revoke_refused(system: &mut System<'_>) {
-    let Model { live, refused, .. } = &system.model;
-    let tokens =
-        BTreeSet::from_iter(live.iter().map(|it| it.token).filter(|it| refused.contains(it)));
-    let status = system.cli("status", &[]).await;
-    let report = String::from_utf8_lossy(&status.stdout);
-    assert_eq!(report.matches("LEASE_REFUSED").count(), tokens.len(), "{tokens:?}: {report}");
-    assert!(tokens.is_empty() || !status.status.success(), "{status:?}");
-    for token in tokens {
-        system.states.reach("status names a refused lease");
-        let leases = Vec::from_iter(system.model.live.iter().filter(|it| it.token == token));
-        system.states.reach_if(leases.len() > 1, "a revocation covers two readers");
-        let revoke = format!("revoke {} --token {token} --reason", leases[0].resource);
-        assert!(report.contains(&revoke), "{revoke}: {report}");
-        success(&system.cli(&format!("{revoke} refused --no-wait"), &[]).await);
-        while let Some(at) = system.model.live.iter().position(|it| it.token == token) {
-            let lease = &system.model.live[at];
-            let id = RequestId::from_slice(&lease.request_id).unwrap();
-            let renew = format!("renew {} --request-id {id}", lease.resource);
-            assert_refused(&system.cli(&renew, &[]).await, 76, "revoked");
-            system.end(at, true).await;
-        }
-    }
-}
-
 /// Runs `leasehold KIND backup FILE`. If the file is from another source, the command must fail
 /// until the file is moved away.
 async fn back_up(
@@ -310,7 +322,8 @@ async fn restore_store(system: &mut System<'_>, cluster: Cluster, meanwhile: &[E
     let backup = system.model.store_backup.clone().unwrap();
     // Without values, the command pauses only after it has read the floor.
     let meanwhile = if backup.values.is_empty() || !before.is_unbound() { &[] } else { meanwhile };
-    let output = system.cli("data restore store.backup", meanwhile).await;
+    let line = format!("data restore store.backup{}", replaces(system, &cluster).await);
+    let output = system.cli(&line, meanwhile).await;
     let model = &mut system.model;
     if !before.marks.is_empty() {
         states.reach("a restore is refused for a store with marks");
@@ -340,6 +353,7 @@ async fn restore_store(system: &mut System<'_>, cluster: Cluster, meanwhile: &[E
     states.reach_if(!model.holders().is_empty(), "a restore locks out a holder");
     model.announced = model.last_token();
     model.fence_off(|_| true);
+    retire(system);
     system.check_values().await;
 }
 

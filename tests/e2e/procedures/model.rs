@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use leasehold_api::pb::lease::v1::Lease;
+use leasehold_api::pb::store::v1::StatusResponse;
 
 #[derive(Default)]
 pub(super) struct Model {
@@ -19,8 +20,15 @@ pub(super) struct Model {
     pub(super) stale: BTreeMap<String, u64>,
     /// A command has said that the store refuses the holders of all tokens up to this one.
     pub(super) announced: u64,
-    /// The tokens that the store has refused since its start.
-    pub(super) refused: BTreeSet<u64>,
+    /// The tokens that the store has refused only because their leases had ended.
+    pub(super) unconfirmed: BTreeSet<u64>,
+    /// The tokens of the leases that were live again after a cluster went back.
+    pub(super) revived: BTreeSet<u64>,
+    pub(super) cluster_snapshot: Option<(Cluster, Vec<Lease>)>,
+    /// A copy of the store's directory, and the store's status then.
+    pub(super) store_snapshot: Option<(Store, StatusResponse)>,
+    /// Whether any cluster went back so far.
+    pub(super) has_gone_back: bool,
 }
 
 #[derive(Clone, Default)]
@@ -32,6 +40,11 @@ pub(super) struct Cluster {
     pub(super) above: u64,
     /// The number of live leases and lock-delays.
     pub(super) claims: u64,
+    /// The counter id of the database that has last served this cluster.
+    pub(super) database: Option<u64>,
+    /// The counter ids of the databases that `adopt` and `restore` have replaced.
+    pub(super) retired: BTreeSet<u64>,
+    pub(super) has_gone_back: bool,
 }
 
 #[derive(Clone, Default)]
@@ -44,7 +57,9 @@ pub(super) struct Store {
     pub(super) has_accepted: bool,
     pub(super) was_pruned: bool,
     pub(super) is_restore_unfinished: bool,
-    /// How many times the store was emptied.
+    /// The number of accepted writes.
+    pub(super) writes: u64,
+    /// A random number, which changes when the store is emptied.
     pub(super) disk: u64,
 }
 
@@ -71,8 +86,20 @@ impl Model {
 
     /// The live leases that the store must accept.
     pub(super) fn holders(&self) -> Vec<Lease> {
-        let is_accepted = |it: &&Lease| self.store_serves() && it.token > self.announced;
-        self.live.iter().filter(is_accepted).cloned().collect()
+        let is_excused = |it: &Lease| {
+            it.token <= self.announced || self.revived.contains(&it.token) && self.is_stale(it)
+        };
+        self.live.iter().filter(|it| self.store_serves() && !is_excused(it)).cloned().collect()
+    }
+
+    pub(super) fn is_stale(&self, lease: &Lease) -> bool {
+        self.stale.get(&lease.fenced_as) >= Some(&lease.token)
+    }
+
+    /// The leases that the store must refuse: the newest stale one of each name.
+    pub(super) fn stale_leases(&self) -> Vec<Lease> {
+        let is_newest = |it: &&Lease| self.stale.get(&it.fenced_as) == Some(&it.token);
+        self.ended.iter().chain(&self.live).filter(is_newest).cloned().collect()
     }
 
     pub(super) fn oldest_live_token(&self, prefix: &str) -> Option<u64> {

@@ -1,14 +1,18 @@
 //! A node, a store and their holders, and the invariants that they must keep.
 
+use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::mem::take;
 use std::process::{Command, Output};
 
 use leasehold_api::duration_from_std;
+use leasehold_api::pb::admin::v1::witness_service_client::WitnessServiceClient;
+use leasehold_api::pb::admin::v1::{ListCountersRequest, StoreCounter};
 use leasehold_api::pb::lease::v1::{AcquireRequest, CancelRequest, Lease, LeaseKind};
 use leasehold_api::pb::store::v1::restore_request::Step;
 use leasehold_api::pb::store::v1::store_admin_service_client::StoreAdminServiceClient;
 use leasehold_api::pb::store::v1::store_service_client::StoreServiceClient;
-use leasehold_api::pb::store::v1::{RestoreBegin, RestoreRequest, StatusRequest};
+use leasehold_api::pb::store::v1::{RestoreBegin, RestoreRequest, StatusRequest, StatusResponse};
 use leasehold_sequences::States;
 use leasehold_testkit::{Cluster, Setup};
 use tokio::task::JoinSet;
@@ -41,27 +45,41 @@ pub(super) enum Event {
     InterruptRestore,
     EmptyNode,
     RestartNode,
+    /// Clients present tokens that no lease of the resource has.
+    Forge,
+    /// Restarts the store, and copies its directory meanwhile.
+    SnapshotStore,
+    /// The store starts on its snapshot, which is out of date or of a replaced database.
+    RevertStore,
+    /// A second store starts on a copy of the directory, and a holder writes to the first.
+    StartClone,
+    /// Restarts the node, and copies its directory meanwhile.
+    SnapshotCluster,
+    RevertCluster,
 }
 
 pub(super) struct System<'a> {
+    /// Tells the systems apart in the output.
+    pub(super) number: usize,
     pub(super) model: Model,
     pub(super) states: &'a States,
     pub(super) processes: Cluster,
     /// The requests at which the last command has paused.
     pub(super) paused: Vec<Vec<u8>>,
-    node: LeaseClient,
-    store: StoreServiceClient<Channel>,
+    pub(super) node: LeaseClient,
+    pub(super) store: StoreServiceClient<Channel>,
     pub(super) directory: tempfile::TempDir,
 }
 
 impl<'a> System<'a> {
     /// Starts an empty node and an unbound store.
-    pub(super) async fn start(states: &'a States) -> Self {
+    pub(super) async fn start(number: usize, states: &'a States) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let processes = Cluster::on_loopback(Setup::new(binary(), directory.path()), 1).unwrap();
         let node = LeaseClient::new(wire::channel(processes.nodes[0].address));
         let store = StoreServiceClient::new(wire::channel(processes.stores[0].address));
         let system = Self {
+            number,
             model: Model::default(),
             states,
             processes,
@@ -80,13 +98,29 @@ impl<'a> System<'a> {
         eventually("the node to start", async || self.processes.nodes[0].status().await).await;
     }
 
+    pub(super) fn log(&self, line: impl Display) {
+        println!("{}: {line}", self.number);
+    }
+
+    pub(super) async fn store_status(&mut self) -> StatusResponse {
+        let status = async || self.store.status(StatusRequest::default()).await;
+        retry_until_definite(status).await.unwrap().into_inner()
+    }
+
+    /// The cluster's counters of its databases.
+    pub(super) async fn counters(&self) -> BTreeMap<u64, StoreCounter> {
+        let mut witness = WitnessServiceClient::new(wire::channel(self.processes.nodes[0].address));
+        let list = async || witness.list_counters(ListCountersRequest {}).await;
+        retry_until_definite(list).await.unwrap().into_inner().counters.into_iter().collect()
+    }
+
     pub(super) async fn apply(&mut self, event: Event) {
         if self.model.cluster.is_none() {
             return;
         }
-        println!("{event:?}");
-        let Model { live, ended, .. } = &self.model;
-        let (node, store) = (&self.processes.nodes[0], &self.processes.stores[0]);
+        self.log(format_args!("{event:?}"));
+        let Model { live, ended, store, .. } = &self.model;
+        let node = &self.processes.nodes[0];
         match event {
             Event::AcquireExclusive => self.acquire("job/one", LeaseKind::Exclusive).await,
             Event::AcquireShared => self.acquire("job/shared", LeaseKind::Shared).await,
@@ -108,21 +142,18 @@ impl<'a> System<'a> {
             Event::ReleaseNewest => self.end(live.len() - 1, true).await,
             Event::Write => {
                 if let Some(lease) = self.model.holders().pop() {
-                    let is_writer = lease.kind() != LeaseKind::Shared;
-                    self.present(&lease.fenced_as, lease.token, is_writer).await;
+                    self.present(&lease, true).await;
                 }
             }
             Event::WriteLate => {
                 if let Some(lease) = ended.last().cloned().filter(|_| self.model.store_serves()) {
-                    let is_accepted = self.present(&lease.fenced_as, lease.token, true).await;
+                    let is_accepted = self.present(&lease, true).await;
                     self.states.reach_if(!is_accepted, "a late write is refused");
                 }
             }
             Event::EmptyStore => self.empty_store().await,
-            Event::InterruptRestore if self.model.store.is_unbound() => {
-                let status = async || self.store.status(StatusRequest::default()).await;
-                let previous_restore_id =
-                    retry_until_definite(status).await.unwrap().get_ref().restore_id;
+            Event::InterruptRestore if store.is_unbound() && store.marks.is_empty() => {
+                let previous_restore_id = self.store_status().await.restore_id;
                 let request = RestoreRequest {
                     restore_id: fastrand::u64(1..),
                     sequence: 1,
@@ -130,7 +161,8 @@ impl<'a> System<'a> {
                     database_id: 0,
                     step: Some(Step::Begin(RestoreBegin { previous_restore_id })),
                 };
-                let mut admin = StoreAdminServiceClient::new(wire::channel(store.address));
+                let address = self.processes.stores[0].address;
+                let mut admin = StoreAdminServiceClient::new(wire::channel(address));
                 assert_eq!(admin.restore(request).await.unwrap().get_ref().discarded, 0);
                 self.model.store.is_restore_unfinished = true;
             }
@@ -144,22 +176,32 @@ impl<'a> System<'a> {
             }
             Event::RestartNode => {
                 assert!(node.kill().unwrap());
-                self.start_daemons().await;
-                self.processes.wait_for_leader(TIMEOUT).await.unwrap();
+                self.start_cluster().await;
             }
+            Event::Forge => self.forge().await,
+            Event::SnapshotStore => self.snapshot_store().await,
+            Event::RevertStore => self.revert_store().await,
+            Event::StartClone => self.start_clone().await,
+            Event::SnapshotCluster => self.snapshot_cluster().await,
+            Event::RevertCluster => self.revert_cluster().await,
         }
+    }
+
+    pub(super) async fn start_cluster(&self) {
+        self.start_daemons().await;
+        self.processes.wait_for_leader(TIMEOUT).await.unwrap();
     }
 
     pub(super) async fn empty_store(&mut self) {
         assert!(self.processes.stores[0].kill().unwrap());
         self.processes.stores[0].wipe().unwrap();
-        self.model.store = Store { disk: self.model.store.disk + 1, ..Store::default() };
-        self.model.refused.clear();
+        self.model.store = Store { disk: fastrand::u64(..), ..Store::default() };
         self.start_daemons().await;
     }
 
     /// Acquires a lease. If the resource is full, its oldest holder releases first.
     async fn acquire(&mut self, resource: &str, kind: LeaseKind) {
+        self.release_refused_leases().await;
         let (live, is_rival) = (&self.model.live, |it: &Lease| it.resource == resource);
         let holders_max = if kind == LeaseKind::Exclusive { 1 } else { 2 };
         if live.iter().filter(|it| is_rival(it)).count() == holders_max {
@@ -176,9 +218,14 @@ impl<'a> System<'a> {
         if lease.fenced_as.is_empty() {
             lease.fenced_as = resource.to_owned();
         }
-        println!("    {} has token {}", lease.fenced_as, lease.token);
+        self.log(format_args!("    {} has token {}", lease.fenced_as, lease.token));
+        let shares =
+            |it: &Lease| kind == LeaseKind::Shared && is_rival(it) && it.token == lease.token;
+        let is_new = lease.token > self.model.last_token();
+        assert!(is_new || self.model.live.iter().any(shares), "{} is no new token", lease.token);
         let cluster = self.model.cluster.as_mut().unwrap();
-        assert!(lease.token > cluster.above, "a lost cluster has issued a larger token");
+        let state = "a cluster that went back grants a new token";
+        self.states.reach_if(is_new && cluster.has_gone_back, state);
         cluster.has_granted = true;
         cluster.claims += 1;
         self.model.live.push(lease);
@@ -196,49 +243,31 @@ impl<'a> System<'a> {
         self.model.ended.push(lease);
     }
 
-    /// Presents a token to the store, and checks the response. Returns whether it was accepted.
-    async fn present(&mut self, name: &str, token: u64, with_value: bool) -> bool {
-        let mut request = wire::write(name, token, 0, "key", &token.to_string());
-        request.mutations.truncate(with_value.into());
-        let response = retry_until_definite(async || self.store.write(request.clone()).await).await;
-        let (model, is_own) = (&mut self.model, |it: &Lease| it.fenced_as == name);
-        if let Err(refusal) = response {
-            let is_live = model.holders().iter().any(|it| is_own(it) && it.token == token);
-            assert!(!is_live, "the live holder of {name} is refused: {}", refusal.message());
-            model.fence_off(|it| is_own(it) && it.token <= token);
-            let is_too_old = ["STALE_TOKEN", "BELOW_FLOOR"].contains(&&*wire::reason(&refusal));
-            model.refused.extend(is_too_old.then_some(token));
-            return false;
-        }
-        assert!(model.stale.get(name) < Some(&token), "{name}: stale token {token} is accepted");
-        model.fence_off(|it| is_own(it) && it.token < token);
-        model.store.has_accepted = true;
-        model.store.marks.insert(name.to_owned(), token);
-        if with_value {
-            model.store.values.insert(name.to_owned(), token);
-        }
-        true
-    }
-
     pub(super) async fn check_invariants(&mut self) {
         let node = eventually("a status", async || self.processes.nodes[0].status().await).await;
         assert_eq!(node.cluster_id, self.model.cluster.clone().unwrap_or_default().id);
-        let status = async || self.store.status(StatusRequest::default()).await;
-        let status = retry_until_definite(status).await.unwrap().into_inner();
+        let status = self.store_status().await;
         let Store { cluster_id, marks, values, has_accepted, .. } = self.model.store.clone();
         assert_eq!(status.cluster_id, cluster_id, "the store's cluster");
         assert_eq!(status.is_restore_unfinished, self.model.store.is_restore_unfinished);
         assert_eq!(status.resources, marks.len() as u64, "the marks should be {marks:?}");
         assert_eq!(status.keys, values.len() as u64, "the values should be {values:?}");
-        for (name, token) in self.model.stale.clone() {
-            self.present(&name, token, true).await;
+        if self.model.store_serves() {
+            let is_known = async || self.counters().await.remove(&status.counter_id);
+            eventually("the cluster to know the store's database", is_known).await;
+            self.model.cluster.as_mut().unwrap().database = Some(status.counter_id);
         }
+        let log = self.processes.stores[0].log();
+        assert!(self.model.has_gone_back || !log.contains("the cluster went back"), "{log}");
+        self.check_refused_tokens().await;
+        self.release_refused_leases().await;
         for lease in self.model.holders() {
             assert!(lease.token >= status.floor, "the floor refuses {}", lease.fenced_as);
             // An unused store must stay unused, because the commands treat it differently.
             if has_accepted {
-                self.present(&lease.fenced_as, lease.token, false).await;
+                self.present(&lease, false).await;
             }
+            assert!(!self.is_revoked(&lease).await, "the holder of {} is revoked", lease.fenced_as);
         }
     }
 
@@ -252,7 +281,7 @@ impl<'a> System<'a> {
 
     /// Runs `leasehold` through the [`proxy`], and applies `meanwhile` at its first pause.
     pub(super) async fn cli(&mut self, line: &str, mut meanwhile: &[Event]) -> Output {
-        println!("$ leasehold {line}");
+        self.log(format_args!("$ leasehold {line}"));
         let (sender, mut pauses) = tokio::sync::mpsc::unbounded_channel();
         let (mut proxies, Cluster { nodes, stores, .. }) = (JoinSet::new(), &self.processes);
         let node =
@@ -271,7 +300,7 @@ impl<'a> System<'a> {
             };
             self.paused.push(request);
             for event in take(&mut meanwhile) {
-                print!("    meanwhile: ");
+                self.log("    meanwhile:");
                 self.apply(*event).await;
             }
         }
