@@ -229,7 +229,8 @@ async fn apply(system: &mut System<'_>, step: Step) {
 
 #[test]
 fn no_procedure_revives_a_stale_token_or_silently_locks_out_a_holder() {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    // The proxies get other threads, because copying a directory blocks this one.
+    let runtime = tokio::runtime::Runtime::new().unwrap();
     leasehold_sequences::check(1, sequences(), REQUIRED_STATES, |sequences, states| {
         println!("--- new sequences");
         runtime.block_on(join_all(sequences.into_iter().enumerate().map(

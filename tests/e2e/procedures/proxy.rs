@@ -15,6 +15,7 @@ use tokio::task::JoinSet;
 
 const HTTP2_PREFACE_BYTES: u64 = 24;
 const HTTP2_DATA_FRAME: u8 = 0;
+const HTTP2_PING_FRAME: u8 = 6;
 const GRPC_PREFIX_BYTES: usize = 5;
 
 /// Gets each paused request. Dropping its sender resumes the request.
@@ -71,13 +72,26 @@ async fn forward(
     server.set_nodelay(true)?;
     let (mut from_client, mut to_client) = client.split();
     let (mut from_server, mut to_server) = server.split();
-    let requests = async {
-        tokio::io::copy(&mut (&mut from_client).take(HTTP2_PREFACE_BYTES), &mut to_server).await?;
+    tokio::io::copy(&mut (&mut from_client).take(HTTP2_PREFACE_BYTES), &mut to_server).await?;
+    let to_server = tokio::sync::Mutex::new(to_server);
+    let (queue, mut frames) = mpsc::unbounded_channel();
+    let reading = async {
         loop {
             let mut head = [0; 9];
             from_client.read_exact(&mut head).await?;
             let mut body = vec![0; u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize];
             from_client.read_exact(&mut body).await?;
+            // Pings pass a paused request, because the client would give up a silent connection.
+            if head[3] == HTTP2_PING_FRAME {
+                to_server.lock().await.write_all(&[&head[..], &body].concat()).await?;
+            } else {
+                queue.send((head, body)).unwrap();
+            }
+        }
+    };
+    let requests = async {
+        loop {
+            let (mut head, mut body) = frames.recv().await.unwrap();
             if head[3] == HTTP2_DATA_FRAME && body.len() > GRPC_PREFIX_BYTES {
                 let (message, must_pause) = filter(body.split_off(GRPC_PREFIX_BYTES));
                 let (resume, resumed) = oneshot::channel();
@@ -88,10 +102,11 @@ async fn forward(
                 body.extend(message);
                 head[..3].copy_from_slice(&(body.len() as u32).to_be_bytes()[1..]);
             }
-            to_server.write_all(&[&head[..], &body].concat()).await?;
+            to_server.lock().await.write_all(&[&head[..], &body].concat()).await?;
         }
     };
     tokio::select! {
+        ended = reading => ended,
         ended = requests => ended,
         ended = tokio::io::copy(&mut from_server, &mut to_client) => ended.map(drop),
     }
