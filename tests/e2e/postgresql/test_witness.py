@@ -204,23 +204,18 @@ def test_a_replaced_database_is_unbound_when_it_returns(directory, primary, clus
 
 
 def test_the_store_prunes_past_a_long_lived_lease_and_old_tokens_stay_refused(primary, cluster):
+    leader, old, data = map(cluster.acquire, ["order/leader", "order/0", "order/data"])
+    cluster.release("order/0")
+    # These marks are a few too few for a prune. The store creates the rest.
+    primary.sql(f"select leasehold.fence('order/' || n, {old}) from generate_series(0, 979) as n")
     with replicas(cluster, primary.url("store"), settings=[UNREPLICATED]) as [replica], primary.connect(autocommit=True) as app:
-        store, leader = replica.stub(), cluster.acquire("order/leader")
-        old, numbers = cluster.acquire("order/0"), itertools.count()
-        append(store, "order/data", cluster.acquire("order/data"), 1, "kept")
+        store = replica.stub()
+        append(store, "order/data", data, 1, "kept")
         cluster.release("order/data")
         assert fence(app, "order/leader", leader)
-
-        def finish_order(name):
+        for name in [f"order/{number}" for number in range(1_000, 1_020)]:
             log_of(store, name, cluster.acquire(name))
-            cluster.release(name)
-
-        def is_pruned():
-            list(threads.map(finish_order, [f"order/{next(numbers)}" for _ in range(100)]))
-            return not primary.sql("select 1 from leasehold.mark where resource = 'order/0'")
-
-        with ThreadPoolExecutor(32) as threads:
-            wait_for(is_pruned, "a prune")
+        wait_for(lambda: primary.sql(f"select count(*) from leasehold.mark where token = {old}") == [(0,)], "a prune")
         refused("LH003", lambda: fence(app, "order/0", old))
         assert reason(lambda: append(store, "order/0", old, 1, "late")) == "BELOW_FLOOR"
         assert fence(app, "order/leader", leader) and append(store, "order/leader", leader, 1, "x")
