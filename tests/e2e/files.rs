@@ -53,9 +53,8 @@ fn certs_adds_complete_key_pairs_and_never_overwrites_a_file() {
         for name in after.keys() {
             assert_eq!(fs::metadata(directory.join(name)).unwrap().mode() & 0o777, 0o600, "{name}");
         }
-        let pairs = new.split_whitespace().flat_map(|name| match name {
-            _ => vec![format!("{name}.key"), format!("{name}.pem")],
-        });
+        let pairs =
+            new.split_whitespace().flat_map(|name| [format!("{name}.key"), format!("{name}.pem")]);
         assert_eq!(after.into_keys().collect::<Vec<_>>(), pairs.collect::<Vec<_>>(), "{arguments}");
     };
     let delete = |names: &str| {
