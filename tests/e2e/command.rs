@@ -407,7 +407,8 @@ async fn dev_runs_a_command_against_a_cluster_and_exits_with_its_status() {
         text(&output).lines().last().is_some_and(|line| line.parse::<u64>().is_ok()),
         "{output:?}"
     );
-    let two = run("first=$(\"$LEASEHOLD\" acquire a) && second=$(\"$LEASEHOLD\" acquire b) && \
+    let two = run("first=$(\"$LEASEHOLD\" acquire a) && \
+         \"$LEASEHOLD\" release a --token $first && second=$(\"$LEASEHOLD\" acquire a) && \
          test \"$second\" -gt \"$first\" && \
          \"$LEASEHOLD\" data put a k v2 --token $second && \
          \"$LEASEHOLD\" data put a k v1 --token $first; \

@@ -32,7 +32,7 @@ fn certs_prints_the_secrets_of_the_servers_only_with_a_host() {
         let items = list["items"].as_array().unwrap().iter();
         Vec::from_iter(items.map(|it| it["metadata"]["name"].as_str().unwrap())).join(" ")
     };
-    assert_eq!(names("--secrets x --client ann --host a"), "x-ann x-server x-peer x-grant");
+    assert_eq!(names("--secrets x --client ann --host a"), "x-ann x-server x-peer");
     assert_eq!(names("--secrets x --client bob"), "x-bob");
 }
 

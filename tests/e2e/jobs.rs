@@ -431,6 +431,8 @@ async fn a_revoked_lease_cannot_be_renewed_and_blocks_others_until_its_deadline(
 #[tokio::test]
 async fn a_read_under_a_lock_shuts_out_the_previous_holder() {
     let cluster = Cluster::start(1).await;
+    // After its first fenced request, the store accepts the proofs of leases that have ended.
+    assert!(run(&cluster, "lock first -- leasehold data list first").status.success());
     // The options of `lock`, the name to read, what comes before the read, and whether it fences.
     let cases = [
         ("", "", "", true),
@@ -445,11 +447,13 @@ async fn a_read_under_a_lock_shuts_out_the_previous_holder() {
     for (number, (kind, suffix, prefix, fences)) in cases.into_iter().enumerate() {
         for (verb, rest) in [("get", " key --default 0"), ("list", "")] {
             let (resource, name) = (format!("{verb}{number}"), format!("{verb}{number}{suffix}"));
-            let old = text(&run(&cluster, &format!("acquire old/{resource}")));
+            let lock = name.strip_suffix("#0").map_or(name.clone(), |it| format!("{it} --slots 1"));
+            let old = format!("lock {lock} -- printenv LEASEHOLD_TOKEN LEASEHOLD_PROOF");
+            let old = text(&run(&cluster, &old)).replace('\n', " --proof ");
             let read = format!("{prefix}leasehold data {verb} {name}{rest}");
             let output = run(&cluster, &format!("lock {resource}{kind} -- {read}"));
             assert!(output.status.success(), "{output:?}");
-            let late = run(&cluster, &format!("data put {name} key late --token {}", old.trim()));
+            let late = run(&cluster, &format!("data put {name} key late --token {old}"));
             assert_eq!(late.status.code(), Some(if fences { 73 } else { 0 }), "{kind}: {read}");
         }
     }
