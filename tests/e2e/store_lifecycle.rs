@@ -89,7 +89,6 @@ async fn status_fails_for_an_unbound_store_and_for_a_cluster_whose_disk_was_roll
     assert!(run(&cluster, 73, &put("second")).await.contains("another write"));
 
     // The dead store does not hide the marks of the other one. The short timeout can need a retry.
-    let init = format!("{init} --grace-period 0s");
     assert!((0..10).any(|_| {
         cluster.start_wiped(node);
         let output = cluster.command(&Vec::from_iter(init.split(' '))).output().unwrap();

@@ -57,9 +57,8 @@ impl Site {
     /// The reasons of the findings of `leasehold status`.
     fn findings(&self, store: &Daemon) -> Vec<String> {
         let output = self.command(store, "status").output().unwrap();
-        // An error follows if the cluster is not healthy.
-        let mut values = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<Value>();
-        let status = values.next().unwrap().unwrap();
+        let lines = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<Value>();
+        let status = lines.map(Result::unwrap).find(|it| it["kind"] == "cluster").unwrap();
         let findings = status["findings"].as_array().unwrap().iter();
         findings.map(|it| it["reason"].as_str().unwrap().to_owned()).collect()
     }

@@ -62,7 +62,7 @@ impl Admin {
         let request = pb::RotateProofKeyRequest {};
         let call =
             self.call_witness(request, |mut to, it| async move { to.rotate_proof_key(it).await });
-        Ok(call.await?.epoch)
+        Ok(call.await?.rotations)
     }
 
     /// The status of a store. If its database went back or was replaced, waits until the store has

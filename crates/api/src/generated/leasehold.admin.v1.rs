@@ -2365,9 +2365,9 @@ pub struct PollResponse {
     /// Absent if the cluster does not know this counter.
     #[prost(message, optional, tag = "3")]
     pub counter: ::core::option::Option<StoreCounter>,
-    /// The lease time of the last applied entry. It decreases only if the cluster went back.
+    /// The lease time of the last applied entry, in milliseconds. It decreases only if the cluster went back.
     #[prost(uint64, tag = "4")]
-    pub lease_time_ms: u64,
+    pub lease_time: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListTokensRequest {
@@ -2468,7 +2468,7 @@ pub struct RotateProofKeyRequest {}
 pub struct RotateProofKeyResponse {
     /// How often the key was replaced.
     #[prost(uint64, tag = "1")]
-    pub epoch: u64,
+    pub rotations: u64,
 }
 /// The answer to a TokenQuestion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]

@@ -25,8 +25,8 @@ use crate::signals::{self, Signals};
 /// id of a shared lease.
 ///
 /// Text: the token alone. JSON: resource, token, kind, slot, fenced_as (the name to send to
-/// stores), request_id, ttl_ms, valid_for_ms, cluster_id, and the proof of the grant, if the
-/// cluster issues proofs. Exits with 75 if another client still holds the resource after --wait.
+/// stores), request_id, ttl_ms, valid_for_ms, cluster_id, and the proof of the grant.
+/// Exits with 75 if another client still holds the resource after --wait.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:

@@ -39,7 +39,7 @@ const FAILOVER_TIME: Duration = Duration::from_millis(2_500);
 ///
 /// CMD's environment has LEASEHOLD_RESOURCE, LEASEHOLD_TOKEN, LEASEHOLD_FENCED_AS (the name to send
 /// to stores), LEASEHOLD_KIND, LEASEHOLD_SLOT (with --slots), LEASEHOLD_REQUEST_ID,
-/// LEASEHOLD_CLUSTER_ID and LEASEHOLD_PROOF (if the cluster issues proofs).
+/// LEASEHOLD_CLUSTER_ID and LEASEHOLD_PROOF.
 ///
 /// If CMD exits by itself, there is no --lock-delay. The lock-delay applies if the lease is lost,
 /// if the status is above 128 (a signal), or if `lock` had to stop CMD or its children.

@@ -42,10 +42,10 @@ impl Call for pb::PollRequest {
             let counter = state.store_counters().get(&self.counter_id).map(counter_to_wire);
             (counter, state.next_token().get(), state.now().0, state.proof_epoch())
         };
-        let (counter, next_token, lease_time_ms, epoch) = read(pipeline, poll).await?;
+        let (counter, next_token, lease_time, epoch) = read(pipeline, poll).await?;
         let key =
             pipeline.prover.key_bytes(epoch).ok_or(Fault::NoLeader { leader_address: None })?;
-        Ok(pb::PollResponse { next_token, proof_key: key.to_vec().into(), counter, lease_time_ms })
+        Ok(pb::PollResponse { next_token, proof_key: key.to_vec().into(), counter, lease_time })
     }
 }
 
@@ -173,7 +173,7 @@ impl Call for pb::RotateProofKeyRequest {
     ) -> Result<Self::Response, Problem> {
         let audit = AuditGuard::begin(&context, "replaces the key for proofs", "", "");
         match audit.run(pipeline.commit(&context, Command::RotateProofKey)).await?.answer {
-            Answer::Rotated { epoch } => Ok(pb::RotateProofKeyResponse { epoch }),
+            Answer::Rotated { epoch } => Ok(pb::RotateProofKeyResponse { rotations: epoch }),
             other => Err(unexpected(&other)),
         }
     }

@@ -143,7 +143,7 @@ impl Poller {
         id: &ClusterId,
         counter_id: u64,
     ) -> Result<(Cluster, pb::PollResponse), leasehold_client::Error> {
-        let (cluster, lease_time_ms) = match self.cluster.as_mut().filter(|it| it.0.id == *id) {
+        let (cluster, lease_time) = match self.cluster.as_mut().filter(|it| it.0.id == *id) {
             Some(known) => known,
             None => self.cluster.insert((Cluster::new(&self.witness.config, id.clone())?, 0)),
         };
@@ -151,7 +151,7 @@ impl Poller {
         let answer = cluster.poll(counter_id).await?;
         self.witness.record_contact(sent);
         let agreed = self.agreed.map(|it| it.1).filter(|it| it.id == counter_id);
-        if std::mem::replace(lease_time_ms, answer.lease_time_ms) > answer.lease_time_ms
+        if std::mem::replace(lease_time, answer.lease_time) > answer.lease_time
             || agreed.is_some_and(|agreed| answer.counter.is_none_or(|it| it.count < agreed.count))
         {
             self.witness.record_cluster_went_back();

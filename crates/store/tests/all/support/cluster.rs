@@ -30,7 +30,7 @@ impl WitnessService for Cluster {
         let counter = self.counters.lock().get(&request.get_ref().counter_id).copied();
         // No token is below the next one, so the store prunes nothing.
         let (next_token, proof_key) = (1, vec![7; 32].into());
-        Ok(pb::PollResponse { next_token, proof_key, counter, lease_time_ms: 0 }.into())
+        Ok(pb::PollResponse { next_token, proof_key, counter, lease_time: 0 }.into())
     }
 
     async fn list_tokens(
