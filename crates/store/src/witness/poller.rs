@@ -6,7 +6,7 @@ use leasehold_access::ProofKey;
 use leasehold_api::Problem;
 use leasehold_api::pb::admin::v1 as pb;
 use leasehold_fence::Floor;
-use leasehold_types::{ClusterId, Source, StoreRefusal};
+use leasehold_types::{ClusterId, Source, StoreRefusal, with_causes};
 use tokio::sync::{mpsc, oneshot};
 use tracing::{debug, error, info, warn};
 
@@ -18,7 +18,7 @@ use crate::rules::{Comparison, Counter, CounterChange, Metadata, Published, Requ
 /// Why a poll has ended early.
 #[derive(Debug, thiserror::Error)]
 enum PollError {
-    #[error("it needs its database for that: {0}")]
+    #[error("it needs its database for that")]
     Database(#[from] Problem),
     #[error(transparent)]
     Cluster(#[from] leasehold_client::Error),
@@ -77,7 +77,7 @@ impl Poller {
                 debug!(%refusal, "the counter of the database was not changed");
                 return self.waiting.clear();
             }
-            result => result.err().map(|error| error.to_string()),
+            result => result.err().map(|error| with_causes(&error)),
         };
         match (std::mem::replace(&mut self.witness.state.lock().error, error.clone()), error) {
             (None, Some(why)) => warn!(why, "the store cannot ask its cluster"),

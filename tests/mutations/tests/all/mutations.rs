@@ -73,8 +73,8 @@ fn every_mutation_refers_to_known_rules_and_breaks_safety_or_security() {
             .is_some_and(|n| (1..=most).contains(&n))
     };
     let known = [
-        ("I", 9),
-        ("F", 3),
+        ("I", 10),
+        ("F", 6),
         ("C", 1),
         ("L", 5),
         ("P", 4),
