@@ -80,11 +80,12 @@ async fn call(client: &mut Lease, request: Command) -> Message {
     answer.map_or_else(failed, Response::into_inner)
 }
 
-/// Removes durations and revisions, because each cluster has its own lease time and pulses.
+/// Removes durations, revisions and the bytes of proofs, because each cluster has its own lease
+/// time, pulses and key.
 fn without_times(mut answer: Message) -> Message {
     let of_claim = |claim: &mut pb::Claim| {
         if let Some(State::Lease(lease)) = &mut claim.state {
-            lease.valid_for = None;
+            (lease.valid_for, lease.proof) = (None, vec![0; lease.proof.len()].into());
         }
     };
     if let Message::Acquired(pb::SessionAcquired { revision, .. })
