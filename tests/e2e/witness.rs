@@ -399,6 +399,41 @@ async fn a_reverted_cluster_issues_a_larger_token_and_the_store_reports_it() {
 }
 
 #[tokio::test]
+async fn a_replaced_store_stays_retired_after_the_cluster_went_back() {
+    let site = Site::start("").await;
+    let (node, first, second) = site.parts();
+    let old = site.acquire("r").await;
+    site.write_and_publish(first, &old).await;
+    site.run(first, 0, "data backup store.backup");
+    site.snapshot(node);
+    first.kill().unwrap();
+    restart(second).await;
+    site.run(second, 0, "data restore store.backup");
+    site.write_and_publish(second, &site.acquire("s").await).await;
+
+    site.revert(node);
+    eventually("the successor's counter", async || site.published_count(second).await).await;
+    restart(first).await;
+    assert_eq!(write(first, &old).await, refused("UNBOUND"));
+}
+
+#[tokio::test]
+async fn an_additional_store_that_the_cluster_has_forgotten_retires_no_store_in_use() {
+    let site = Site::start("").await;
+    let (node, first, second) = site.parts();
+    let lease = site.acquire("r").await;
+    site.write_and_publish(first, &lease).await;
+    site.snapshot(node);
+    restart(second).await;
+    site.run(second, 0, &format!("data adopt {} --replaces none", status(first).await.cluster_id));
+    site.write_and_publish(second, &site.acquire("s").await).await;
+
+    site.revert(node);
+    eventually("the second counter", async || site.published_count(second).await).await;
+    assert_eq!(site.write_and_publish(first, &lease).await, 2);
+}
+
+#[tokio::test]
 async fn a_lease_for_each_order_does_not_fill_the_store_in_spite_of_an_old_leader() {
     let site = Site::start("resources_max = 40").await;
     let store = site.parts().1;

@@ -1,5 +1,7 @@
 //! The calls that a store makes to its cluster.
 
+use std::collections::BTreeMap;
+
 use leasehold_api::pb::admin::v1 as pb;
 use leasehold_api::pb::admin::v1::witness_service_client::WitnessServiceClient;
 use leasehold_client::internal::call_cluster;
@@ -35,6 +37,12 @@ impl Cluster {
         request: pb::SwapCounterRequest,
     ) -> Result<bool, Error> {
         Ok(self.call(request, |mut to, it| async move { to.swap_counter(it).await }).await?.done)
+    }
+
+    pub(super) async fn list_counters(&self) -> Result<BTreeMap<u64, pb::StoreCounter>, Error> {
+        let request = pb::ListCountersRequest {};
+        let call = self.call(request, |mut to, it| async move { to.list_counters(it).await });
+        Ok(call.await?.counters.into_iter().collect())
     }
 
     pub(super) async fn confirm(

@@ -6,11 +6,13 @@
 //!
 //! * `run` decides whether a token is real, and asks the cluster if it must.
 //! * `poller` begins runs, and notices a database or a cluster that went back.
+//! * `predecessors` retires replaced databases again, if the cluster has forgotten that.
 //! * `refusals` has live leases revoked that the store refuses for good.
 //! * `pruner` deletes the marks that no live lease needs.
 
 mod cluster;
 mod poller;
+mod predecessors;
 mod pruner;
 mod refusals;
 mod run;

@@ -12,7 +12,7 @@ use tracing::{debug, error, info, warn};
 
 use super::cluster::Cluster;
 use super::run::Run;
-use super::{BATCH_MAX, POLL_INTERVAL, Witness};
+use super::{BATCH_MAX, POLL_INTERVAL, Witness, predecessors};
 use crate::rules::{Comparison, Counter, CounterChange, Metadata, Published, Request};
 
 /// Why a poll has ended early.
@@ -125,6 +125,13 @@ impl Poller {
             }
         }
         self.continue_or_begin_run(database.run, &cluster, &answer)?;
+        let id = database.counter.id;
+        let was_published =
+            database.counter.count > 0 || self.agreed.is_some_and(|it| it.1.id == id);
+        if published.is_none() && was_published {
+            // Before the counter is published again, so that a crash repeats this.
+            predecessors::retire(&self.witness, &cluster, id).await?;
+        }
         if comparison == Comparison::Level {
             self.agreed = Some((database.run, database.counter));
             is_durable = self.step_if_changed(&cluster_id, &mut database).await?;

@@ -68,7 +68,7 @@ impl WitnessService for Cluster {
         &self,
         _: Request<pb::ListCountersRequest>,
     ) -> Answer<pb::ListCountersResponse> {
-        Err(Status::unimplemented("only operators call this"))
+        Ok(pb::ListCountersResponse::default().into())
     }
 
     async fn rotate_proof_key(
