@@ -75,6 +75,8 @@ def refused(call):
 def main():
     addresses = os.environ["LEASEHOLD_ENDPOINTS"].split(",")
     nodes = [lease_rpc.LeaseServiceStub(channel(address)) for address in addresses]
+    # A smaller cluster serves each role with the same node.
+    nodes *= 3
     store = store_rpc.StoreServiceStub(channel(os.environ["LEASEHOLD_STORE"]))
 
     def acquire(node, resource, holder, ttl, wait=0):
