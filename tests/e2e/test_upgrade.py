@@ -268,6 +268,8 @@ def test_the_steps_of_the_changelog_with_one_rollback_lose_no_lease_and_no_write
         assert load.attempt("data", "append", "jobs/short", "log", kind, "--token", token).returncode == STALE_TOKEN, f"a {kind} token"
     load.wait_for_writes()
     load.finish()
+    # Otherwise the old version stops at the word `store`, before it reads the log.
+    cluster.nodes_access.write_text(ACCESS)
     assert_downgrade_fails(first, old)
 
 
