@@ -84,7 +84,7 @@ class Suite:
 def cpu_bound_suites(seed, profile):
     """The suites whose results do not depend on time. They get the CPU time that the others leave idle."""
     model = "target/release/leasehold-model"
-    sweep, replays = (40, 3) if profile == "debug" else (120, 10)
+    sweep, replays = (48, 3) if profile == "debug" else (120, 10)
 
     def seeds(count):
         return f"--seeds {seed}..{seed + count}"
