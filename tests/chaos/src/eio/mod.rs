@@ -68,6 +68,9 @@ pub(crate) async fn run(args: EioArgs) -> Outcome<bool> {
                 return Err("the script made more fsync calls than CALLS_MAX allows".into());
             }
         }
+        if call == 1 {
+            failures.push(format!("{script:?}: the run ended at its first fsync"));
+        }
         println!("{script:?}: injected an error into each thread's fsyncs up to number {call}");
     }
     let minimum = [("failed syncs", 20 / args.step), ("acknowledged before", 20 / args.step)];

@@ -10,7 +10,7 @@ use leasehold_testkit::Daemon;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::Outcome;
-use crate::testbed::cluster::{self, ClusterSize};
+use crate::testbed::cluster::{self, CLIENT_PORT, ClusterSize};
 use crate::testbed::network::Network;
 use script::Script;
 
@@ -32,6 +32,8 @@ pub(crate) fn command(
     command.args(["-f", "--seccomp-bpf", "-qq", "-ttt", "-o"]).arg(log).args(options);
     // Kills the daemon when strace is killed. Otherwise the daemon would keep running.
     command.args(["setpriv", "--pdeathsig", "KILL", "--"]).arg(binary).args(&daemon.arguments);
+    let nodes = network.hosts_of("node").into_iter().map(|it| it.socket(CLIENT_PORT).to_string());
+    command.env("LEASEHOLD_ENDPOINTS", Vec::from_iter(nodes).join(","));
     command
 }
 
