@@ -9,8 +9,9 @@ let suspended = 0;
 os.uptime = () => uptime() + suspended / 1000;
 
 const logger = { warn: (line) => console.error("WARN", line), error: (line) => console.error("ERROR", line) };
-const client = new Client({ logger });
-const store = process.env.LEASEHOLD_STORE && new Store({ logger });
+const config = { logger, timeout: Number(process.env.DRIVER_TIMEOUT) || undefined };
+const client = new Client(config);
+const store = process.env.LEASEHOLD_STORE && new Store(config);
 const leases = new Map();
 const handles = new Map();
 const controllers = new Map();
@@ -21,7 +22,10 @@ const remaining = (lease) => Math.floor(lease.remaining());
 function describe(error) {
   if (error.name === "AbortError") return { error: "CANCELLED", message: error.message };
   if (!(error instanceof LeaseholdError)) throw error;
-  return { error: error instanceof LeaseLostError ? "LOST" : error.reason, message: error.message };
+  const { reason, message } = error;
+  if (error instanceof LeaseLostError) return { error: "LOST", message };
+  const keepsName = !(error instanceof UnavailableError) || /^(OTHER_CLUSTER|QUEUE_FULL|TOO_MANY_)/.test(reason);
+  return { error: keepsName ? reason : "UNAVAILABLE", message };
 }
 
 function options({ ttl, wait, shared, slots, notice, note, ...request }) {
@@ -61,6 +65,9 @@ const operations = {
     const set = await client.acquireAll(request.resources, options(request));
     return { tokens: set.leases.map((lease) => `${lease.token}`) };
   },
+  nest: ({ resource, ttl }) =>
+    client.run(resource, { ttl }, () => client.run(resource, { ttl, wait: Infinity }, () => {})),
+  read: async ({ resource, key }) => ({ value: (await store.get(resource, key))?.value.toString() ?? null }),
   list: async ({ prefix }) => ({ resources: (await client.list(prefix)).map((it) => it.resource) }),
   should_stop: (_, lease) => ({ should_stop: lease.signal.aborted }),
   check(_, lease) {
@@ -104,7 +111,6 @@ async function answer(request) {
   } catch (error) {
     write({ id: request.id, ...describe(error) });
   }
-  if (request.op === "close") process.exit(0);
 }
 
 createInterface({ input: process.stdin })
