@@ -9,6 +9,7 @@ import (
 	"errors"
 	"log"
 	"os"
+	"regexp"
 	"strconv"
 	"sync"
 	"time"
@@ -42,11 +43,25 @@ var (
 	writing sync.Mutex
 )
 
-var openStore = sync.OnceValues(func() (*leasehold.Store, error) { return leasehold.NewStore(leasehold.Config{}) })
+var sharedStore = sync.OnceValue(func() *leasehold.Store {
+	store, err := leasehold.NewStore(config())
+	if err != nil {
+		log.Fatal(err)
+	}
+	return store
+})
+
+func config() leasehold.Config {
+	timeout, err := strconv.Atoi(cmp.Or(os.Getenv("DRIVER_TIMEOUT"), "0"))
+	if err != nil {
+		log.Fatal(err)
+	}
+	return leasehold.Config{Timeout: time.Duration(timeout) * time.Millisecond}
+}
 
 func main() {
 	var err error
-	if client, err = leasehold.New(leasehold.Config{}); err != nil {
+	if client, err = leasehold.New(config()); err != nil {
 		log.Fatal(err)
 	}
 	cancels := map[int]context.CancelFunc{}
@@ -84,8 +99,11 @@ func main() {
 		case "stats":
 			answer(r, stats(), nil)
 		case "close":
-			answer(r, object{}, client.Close())
-			return
+			go func() { answer(r, object{}, client.Close()) }()
+		case "read":
+			go read(r)
+		case "nest":
+			go nest(r)
 		default:
 			go useLease(r)
 		}
@@ -140,6 +158,23 @@ func acquireAll(r request) {
 	answer(r, object{"tokens": tokens}, nil)
 }
 
+func nest(r request) {
+	options := r.options()
+	answer(r, object{}, client.Do(context.Background(), r.Resource, options, func(ctx context.Context, _ *leasehold.Lease) error {
+		options.Wait = leasehold.Forever
+		return client.Do(ctx, r.Resource, options, func(context.Context, *leasehold.Lease) error { return nil })
+	}))
+}
+
+func read(r request) {
+	entry, err := sharedStore().Get(context.Background(), r.Resource, r.Key)
+	fields := object{"value": nil}
+	if entry.Version != 0 {
+		fields["value"] = string(entry.Value)
+	}
+	answer(r, fields, err)
+}
+
 func list(r request) {
 	resources, err := client.List(context.Background(), r.Prefix)
 	names := []string{}
@@ -187,11 +222,7 @@ func useLease(r request) {
 }
 
 func increment(ctx context.Context, lease *leasehold.Lease) (int, error) {
-	store, err := openStore()
-	if err != nil {
-		log.Fatal(err)
-	}
-	data := store.Fenced(lease)
+	data := sharedStore().Fenced(lease)
 	entry, err := data.Get(ctx, "counter")
 	if err != nil {
 		return 0, err
@@ -205,11 +236,7 @@ func increment(ctx context.Context, lease *leasehold.Lease) (int, error) {
 }
 
 func writeUnderGrant(ctx context.Context, lease *leasehold.Lease, r request) error {
-	store, err := openStore()
-	if err != nil {
-		log.Fatal(err)
-	}
-	fresh, err := store.FencedBy(lease.Grant())
+	fresh, err := sharedStore().FencedBy(lease.Grant())
 	if err != nil {
 		return err
 	}
@@ -249,6 +276,8 @@ func answer(r request, fields object, err error) {
 	write(fields)
 }
 
+var keepsItsName = regexp.MustCompile(`^(OTHER_CLUSTER|WRONG_DATABASE|QUEUE_FULL|TOO_MANY_.*)$`)
+
 func describe(err error) object {
 	var details *leasehold.Error
 	switch {
@@ -258,6 +287,8 @@ func describe(err error) object {
 		return object{"error": "CANCELLED", "message": err.Error()}
 	case !errors.As(err, &details):
 		log.Fatalf("unknown error kind: %v", err)
+	case errors.Is(err, leasehold.ErrUnavailable) && !keepsItsName.MatchString(details.Reason):
+		return object{"error": "UNAVAILABLE", "message": err.Error()}
 	}
 	return object{"error": details.Reason, "message": err.Error()}
 }
