@@ -11,6 +11,7 @@ import java.io.InputStreamReader;
 import java.time.Duration;
 import java.util.Map;
 import java.util.Optional;
+import java.util.Set;
 import java.util.concurrent.CancellationException;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ExecutorService;
@@ -26,8 +27,11 @@ import java.util.logging.Logger;
 final class Driver {
   private static final Logger LOGGER = Logger.getLogger("leasehold.client");
 
-  private final Leasehold client = Leasehold.fromEnv();
-  private final Store store = System.getenv("LEASEHOLD_STORE") == null ? null : Store.fromEnv();
+  /** The reasons of an outage that the protocol does not call UNAVAILABLE. */
+  private static final Set<String> LIMITS = Set.of("QUEUE_FULL", "TOO_MANY_REQUESTS");
+
+  private final Leasehold client = new Leasehold(config());
+  private final Store store = System.getenv("LEASEHOLD_STORE") == null ? null : new Store(config());
   private final Map<Integer, Lease> leases = new ConcurrentHashMap<>();
   private final Map<String, FencedStore> handles = new ConcurrentHashMap<>();
   private final Map<Integer, Interrupter> acquires = new ConcurrentHashMap<>();
@@ -63,6 +67,12 @@ final class Driver {
     System.exit(0);
   }
 
+  private static ClientConfig config() {
+    ClientConfig config = ClientConfig.fromEnv();
+    String timeout = System.getenv("DRIVER_TIMEOUT");
+    return timeout == null ? config : config.timeout(Duration.ofMillis(Long.parseLong(timeout)));
+  }
+
   private void answer(JsonObject request) {
     var response = new JsonObject();
     response.add("id", request.get("id"));
@@ -72,9 +82,6 @@ final class Driver {
       describe(e, response);
     }
     System.out.println(response);
-    if (request.get("op").getAsString().equals("close")) {
-      System.exit(0);
-    }
   }
 
   private void handle(Json request, JsonObject response) {
@@ -87,6 +94,15 @@ final class Driver {
         LeaseRequest all = client.request(names.map(name -> name.getAsString()).toList());
         var set = withOptions(all, request).acquireAll();
         response.add("tokens", array(set.leases(), it -> Long.toString(it.token())));
+      }
+      case "nest" -> {
+        Duration ttl = Duration.ofMillis(request.number("ttl"));
+        LeaseRequest outer = client.request(request.text("resource")).ttl(ttl);
+        outer.run(held -> outer.waitForever().run(inner -> {}));
+      }
+      case "read" -> {
+        Optional<Entry> entry = store.get(request.text("resource"), request.text("key"));
+        response.addProperty("value", entry.map(Entry::text).orElse(null));
       }
       case "list" ->
           response.add(
@@ -207,6 +223,9 @@ final class Driver {
     String reason = error instanceof CancellationException ? "CANCELLED" : "BAD_FIELD";
     if (error instanceof LeaseholdException known) {
       reason = known instanceof LeaseLostException ? "LOST" : known.reason();
+    }
+    if (error instanceof UnavailableException && !LIMITS.contains(reason)) {
+      reason = "UNAVAILABLE";
     }
     message.addProperty("error", reason);
     message.addProperty("message", error.getMessage());
