@@ -5,6 +5,7 @@ import hashlib
 import http.client
 import json
 import os
+import shutil
 import signal
 import ssl
 import threading
@@ -69,12 +70,18 @@ def write_access(file, tokens):
     replace_file(file, RULES + "".join(f'[[bearer]]\nname = "ci"\nsha256 = "{it}"\n' for it in hashes))
 
 
+def lose_disk(daemon):
+    daemon.stop(signal.SIGKILL)
+    shutil.rmtree(daemon.data)
+    daemon.data.mkdir(mode=0o700)
+
+
 class Cluster:
     """Nodes that advertise the addresses of their relays. `nodes` and `relays` begin with the first leader."""
 
     def __init__(self, stack, directory, binary, size=1, is_secure=False, needs_certificate=False, settings="", has_store=False):
         directory.mkdir()
-        self.binary, self.certs, self.tls, self.options = binary, directory / "certs", None, []
+        self.directory, self.binary, self.certs, self.tls, self.options = directory, binary, directory / "certs", None, []
         tls = self._secure(needs_certificate) if is_secure else ""
         names = [f"node-{number}" for number in range(size)]
         files = {name: directory / f"{name}-access.toml" for name in [*names, "store"]}
@@ -87,11 +94,15 @@ class Cluster:
         self.store = self.store_daemon and self.store_daemon.address
         self.access = {address: file for address, file in zip([*self.addresses, self.store], files.values(), strict=True) if address}
         self.options += ["--store", self.store] if has_store else []
-        single = ["--single"] if size == 1 else []
-        self.run("cluster", "--timeout", f"{testkit.TIMEOUT}s", "init", "--skip-wait", "--grace-period=0s", *single, *self.addresses)
-        leader = wait_for(self.leader, "a leader", testkit.TIMEOUT)
+        leader = self._initialise("init", "--skip-wait")
         pairs.sort(key=lambda pair: pair[0].address != leader)
         self.nodes, self.relays = [node for node, _ in pairs], [relay for _, relay in pairs]
+
+    def _initialise(self, *command):
+        """Runs `cluster init` or `cluster restore`, without a grace period. Returns the leader's address."""
+        single = ["--single"] if len(self.addresses) == 1 else []
+        self.run("cluster", "--timeout", f"{testkit.TIMEOUT}s", *command, "--grace-period=0s", *single, *self.addresses)
+        return wait_for(self.leader, "a leader", testkit.TIMEOUT)
 
     def _secure(self, needs_certificate):
         """Creates certificates. Returns the TLS settings of a server that uses them."""
@@ -153,6 +164,29 @@ class Cluster:
         self._run_store(stack, self.store_daemon, **variables)
         wait_for(lambda: "code" not in self._post(self.store, "store.v1.StoreService/Status", {}), "the store's restart")
 
+    def restore(self, stack):
+        """Replaces the cluster with a restored one at the same addresses. It has a new id and no leases, and grants at once."""
+        backup, old = self.directory / "cluster.backup", self.id()
+        backup.unlink(missing_ok=True)
+        self.run("cluster", "backup", backup)
+        for node in self.nodes:
+            lose_disk(node)
+        for node in self.nodes:
+            stack.callback(node.start(self.binary).process.kill)
+        self._initialise("restore", backup, "--holders-stopped")
+        testkit.expect(self.id() != old, "the restored cluster has the id of the lost one")
+
+    def restore_store(self, stack):
+        """Replaces the store with a restored one at the same address. It has a new database id, and refuses all earlier tokens."""
+        backup = self.directory / "store.backup"
+        self.run("data", "backup", backup)
+        lose_disk(self.store_daemon)
+        self._run_store(stack, self.store_daemon)
+        self.run("data", "--timeout", f"{testkit.TIMEOUT}s", "restore", backup)
+
+    def id(self):
+        return wait_for(lambda: self._post(self.addresses[0], "lease.v1.ClusterService/Status", {}).get("clusterId"), "the cluster's id")
+
     def run(self, *arguments):
         """Runs the CLI."""
         return testkit.run(self.binary, *self.options, "--endpoints", ",".join(self.addresses), *arguments)
@@ -183,9 +217,9 @@ class Cluster:
             raise Failure(f"the runner's {method} {request} has failed: {answer}")
         return answer
 
-    def call_store(self, method, **request):
+    def call_store(self, method, refusals=(), **request):
         answer = self._post(self.store, f"store.v1.StoreService/{method}", request)
-        if "code" in answer:
+        if "code" in answer and answer.get("reason") not in refusals:
             raise Failure(f"the runner's {method} {request} has failed at the store: {answer}")
         return answer
 

@@ -13,13 +13,13 @@ import signal
 import threading
 import time
 from collections import Counter
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 from pathlib import Path
 
 import testkit
 from cluster import WAIT_TIMEOUT, wait_for
 from driver import FOREVER, clear_environment, expect
-from relay import REQUESTS, Relay
+from relay import REQUESTS
 from scenarios import kill_leader, silence_next_node
 from testbed import Testbed, in_background
 
@@ -33,8 +33,7 @@ class Worker:
     """A driver with its own relay to the store. `token` is that of its latest acknowledged increment."""
 
     def __init__(self, testbed, command):
-        self.relay = testbed.stack.enter_context(closing(Relay()))
-        self.relay.target = testbed.cluster.store
+        self.relay = testbed.start_relay(testbed.cluster.store)
         self.name, self.driver = shlex.join(command), testbed.start_driver(command, STORE=self.relay.address)
         self.values, self.token, self.unknown, self.lost_tokens = [], 0, 0, set()
         self.lease, self.is_over = None, threading.Event()

@@ -20,6 +20,8 @@ TTL, HOUR = 6_000, 3_600_000
 FOREVER = -1
 # The default request timeout of the client libraries, in seconds.
 REQUEST_TIMEOUT = 10
+# The request timeout of a driver whose scenario waits for it.
+SHORT_TIMEOUT = 4_000
 # A client may rely on this fraction of a ttl at most, because clocks run at different rates.
 CLOCK_DRIFT_FACTOR = 0.999 / 1.001
 OPEN_REQUESTS_MAX = 250
@@ -31,8 +33,8 @@ def expect(is_true, complaint):
 
 
 def clear_environment():
-    """Removes the user's LEASEHOLD_* variables, because the drivers, the servers and the CLI would inherit them."""
-    for name in [name for name in os.environ if name.startswith("LEASEHOLD_")]:
+    """Removes the user's settings, because the drivers, the servers and the CLI would inherit them."""
+    for name in [name for name in os.environ if name.startswith(("LEASEHOLD_", "DRIVER_TIMEOUT"))]:
         del os.environ[name]
 
 
@@ -65,6 +67,7 @@ class Request:
     def __init__(self, driver, fields):
         self.driver, self.fields, self.sent_at = driver, fields, time.monotonic()
         self.id, self.answer, self.is_over, self.work = fields["id"], None, threading.Event(), {}
+        self.answered_at = math.inf
 
     def wait(self, timeout=WAIT_TIMEOUT):
         """Returns the response, which may be an error."""
@@ -187,7 +190,7 @@ class Driver:
             self.open[message["of"]].work[message["token"]].record(message)
         else:
             request = self.open.pop(message["id"])
-            request.answer = message
+            request.answered_at, request.answer = time.monotonic(), message
             request.is_over.set()
 
     def wait_for_exit(self):
@@ -195,6 +198,15 @@ class Driver:
         wait_for(lambda: self.process.poll() is not None, "the driver's exit")
         expect(self.process.returncode == 0, f"the driver has ended with status {self.process.returncode}")
         expect(not self.bad_lines, f"these lines are neither answers nor events: {self.bad_lines[:3]}")
+
+    def exit(self):
+        """Ends the driver's input, and waits for its exit."""
+        self.process.stdin.close()
+        self.wait_for_exit()
+
+    def warnings(self, *words):
+        """The warnings in the log that contain all these words."""
+        return [line for line in self.process.output().splitlines() if "warn" in line.lower() and all(it in line for it in words)]
 
     def signal(self, number):
         """Signals the whole process group, because the command may be a wrapper."""
@@ -236,6 +248,10 @@ class Driver:
 
     def acquire(self, resource, ttl=TTL, **options):
         return self.start_acquire(resource, ttl, **options).lease()
+
+    def reads(self, resource, key, value):
+        found = self.send("read", resource=resource, key=key).succeeds()["value"]
+        expect(found == value, f"the key {key!r} of {resource!r} must be {value!r}, but is {found!r}")
 
     def stats(self):
         return self.send("stats").succeeds()

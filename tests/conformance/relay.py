@@ -37,12 +37,12 @@ class Chunk(NamedTuple):
 class Relay:
     """Listens at `address`, and connects each client to `target`."""
 
-    def __init__(self):
-        self.listener = socket.create_server(("127.0.0.1", 0), backlog=1024)
-        self.address, self.target = f"127.0.0.1:{self.listener.getsockname()[1]}", None
+    def __init__(self, target=None, listener=None):
+        self.listener = listener or socket.create_server(("127.0.0.1", 0), backlog=1024)
+        self.address, self.target = "{}:{}".format(*self.listener.getsockname()), target
         self.held, self.response_delay, self.connections = (), 0, []
-        # The number of messages that have arrived while their direction was held.
-        self.withheld = 0
+        # The number of messages that have arrived while their direction was held, and while responses were delayed.
+        self.withheld, self.delayed = 0, 0
         # Called with the connection and the bytes of each request, before the relay forwards them.
         self.on_request = lambda connection, data: None
         # Returns the bytes that replace a part of a response. They must have the same length.
@@ -61,7 +61,9 @@ class Relay:
             connection.reset()
 
     def close(self):
-        self.listener.shutdown(socket.SHUT_RD)
+        """Refuses new connections, and resets the open ones."""
+        if self.listener.fileno() >= 0:
+            self.listener.shutdown(socket.SHUT_RD)
         self.reset()
 
     def _accept(self):
@@ -123,6 +125,7 @@ class Direction:
                     self.relay.on_request(self.connection, data)
             elif is_message:
                 data = self.relay.rewrite(data)
+                self.relay.delayed += self.relay.response_delay > 0
             self.relay.withheld += is_message and kind in self.relay.held
             self.queue.append(Chunk(kind, data, due))
         return bool(received)

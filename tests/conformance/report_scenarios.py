@@ -43,12 +43,9 @@ def pause_in(text):
 
 
 def close(driver):
-    """Closes the client, so that its log is complete."""
-    for lease in driver.leases:
-        if lease.driver is driver:
-            lease.expect_end()
+    """Closes the client and ends the driver, so that its log is complete."""
     driver.send("close").succeeds()
-    driver.wait_for_exit()
+    driver.exit()
 
 
 @scenario(56)
@@ -65,13 +62,17 @@ def each_notice_and_loss_is_logged_once_with_its_reason(testbed):
     for lease in forced, hung:
         lease.wait_for_loss()
         lease.send("release").fails("LOST")
+    driver.send("close").succeeds()
+    wait_for(lambda: log_lines(driver, NOTICE, closed.resource, closed.token), "the log line of the stop notice at `close`")
+    closed.send("release").succeeds()
     close(driver)
 
     for lease, kinds, cause in [
         (forced, [LOSS], "force|operator"),
         (revoked, [NOTICE], "revo[kc]"),
         (hung, [NOTICE, LOSS], "max_?hold"),
-        *((lease, [], "") for lease in (released, abandoned, closed)),
+        (closed, [NOTICE], "the client was closed"),
+        *((lease, [], "") for lease in (released, abandoned)),
     ]:
         expect_logged(driver, lease.resource, lease.token, kinds, cause)
     request_id, log = request_id_in(recording()), driver.process.output()
@@ -127,9 +128,9 @@ def the_history_tells_finished_work_from_abandoned_work(testbed):
     acquire("held-at-least", "released", hold_at_least=500).send("release").succeeds()
     testbed.wait_for_count("held-at-least", "lockDelayCount", 0)
     acquire("abandoned", "abandoned").send("abandon").succeeds()
-    for resource, duration, options in ("hung", HOUR // 10, {"max_hold": HOUR // 10}), ("late", HOUR * 95 // 100, {}):
+    for resource, options in ("hung", {"max_hold": HOUR // 10}), ("late", {}):
         lease = acquire(resource, "abandoned", **options)
-        driver.suspend(duration)
+        driver.suspend(options.get("max_hold", lease.remaining - HOUR // 20))
         expect(lease.should_stop(), f"{resource!r} has no stop notice")
         lease.send("release").succeeds()
     lease = acquire("lost", "abandoned")
@@ -154,8 +155,9 @@ def the_history_tells_finished_work_from_abandoned_work(testbed):
         for worker in failing, *group.workers:
             worker.leave().succeeds()
 
-    acquire("closed", "abandoned")
-    close(driver)
+    lease = acquire("closed", "abandoned")
+    driver.send("close").succeeds()
+    lease.send("release").succeeds()
     history = testbed.cluster.history()
     for resource, token, state in expected:
         expect(history.get(token) == state, f"the history of {resource!r} must say {state}, but says {history.get(token)}")
@@ -190,7 +192,7 @@ def stats_follow_grants_waits_failed_renewals_and_losses(testbed):
     expect(1_900 < waited < 2_000 * (time.monotonic() - request.sent_at), f"two overlapping waits of 1 s or more have added {waited} ms")
 
     testbed.hold(REQUESTS)
-    driver.suspend(HOUR * 6 // 10)
+    driver.suspend(long.remaining - HOUR * 4 // 10 + 1_000)
     stats = expect_stats(held=1)
     expect(HOUR * 0.3 < stats["min_remaining"] < HOUR * 0.4, f"min_remaining must be read from the clock: {stats}")
     short.wait_for_loss()
@@ -252,13 +254,10 @@ def a_waiter_warns_about_a_silent_network_but_not_about_a_long_wait(testbed):
     driver, address = testbed.start_driver(), testbed.cluster.relays[0].address
     held, request = wait_behind_rival(testbed, driver, "standby", TTL)
 
-    def warnings():
-        return [line for line in driver.process.output().splitlines() if "warn" in line.lower() and address in line]
-
     testbed.wait_for_ttl((REQUEST_TIMEOUT + 1) * 1000)
-    expect(not warnings(), f"there was no outage: {warnings()}")
+    expect(not driver.warnings(address), f"there was no outage: {driver.warnings(address)}")
     testbed.hold(REQUESTS, RESPONSES, CONTROL)
-    wait_for(warnings, "a warning with the node's address", 2 * WAIT_TIMEOUT)
+    wait_for(lambda: driver.warnings(address), "a warning with the node's address", 2 * WAIT_TIMEOUT)
     testbed.reset()
     testbed.cluster.release(held)
     testbed.stays_held(0, request.lease())

@@ -15,7 +15,10 @@ import traceback
 from contextlib import ExitStack
 from pathlib import Path
 
+import call_scenarios  # noqa: F401, because it adds to SCENARIOS
+import identity_scenarios  # noqa: F401, because it adds to SCENARIOS
 import report_scenarios  # noqa: F401, because it adds to SCENARIOS
+import runtime_scenarios  # noqa: F401, because it adds to SCENARIOS
 import shard_scenarios
 import store_scenarios  # noqa: F401, because it adds to SCENARIOS
 import testkit

@@ -90,7 +90,7 @@ def kill_leader(testbed):
 def expect_early_loss(lease):
     """The client must learn of the lease loss from its next renewal, which is due after a third of the ttl."""
     left = (lease.promised - lease.wait_for_loss()) * 1000
-    expect(left > lease.ttl / 2, f"the loss was reported late, with {left:.0f} of {lease.ttl} ms left")
+    expect(left > lease.remaining - lease.ttl / 2, f"the loss was reported late, with {left:.0f} of {lease.ttl} ms left")
 
 
 @scenario(1)
@@ -379,7 +379,9 @@ def only_the_release_of_a_valid_lease_skips_the_lock_delay(testbed):
 
     for resource, count in [("released", 0), ("abandoned", 1), ("lost", 1), ("released-too-late", 1)]:
         expect(testbed.cluster.count(resource, "lockDelayCount") == count, f"{resource!r} must have {count} lock-delays")
-    driver.start_acquire("lost").fails("IN_LOCK_DELAY")
+    driver.start_acquire("abandoned").fails("IN_LOCK_DELAY")
+    # The application has not asked for this lock-delay, and no other client runs the job.
+    driver.start_acquire("lost").fails("UNAVAILABLE")
 
 
 @scenario(20, settings='[cluster]\nrequest_id_retention = "2s"\n')
@@ -488,19 +490,21 @@ def an_observer_gets_the_last_leader_and_note_after_the_death_of_a_node(testbed)
 
 
 @scenario(24)
-def close_ends_a_lease_and_a_waiter(testbed):
+def close_ends_a_waiter_and_waits_for_the_cancels(testbed):
     driver = testbed.start_driver()
     lease = driver.acquire("a", HOUR, lock_delay=HOUR)
-    wait_behind_rival(testbed, driver, "b", HOUR)
+    _, waiter = wait_behind_rival(testbed, driver, "b", HOUR)
     testbed.stays_held(0, lease)
-    lease.expect_end()
     # The requests are lost once, so a client that does not wait for its responses leaves both claims behind.
     testbed.hold(REQUESTS)
-    close = driver.send("close")
-    wait_for(testbed.withheld, "a request in the relay")
+    lease.send("abandon")
+    wait_for(lambda: lease.check() is None and testbed.withheld(), "a request in the relay")
+    withheld, close = testbed.withheld(), driver.send("close")
+    wait_for(lambda: testbed.withheld() > withheld, "the waiter's Cancel in the relay")
     testbed.reset()
     close.succeeds()
-    driver.wait_for_exit()
+    waiter.fails("CLOSED")
+    driver.exit()
     expect(testbed.cluster.count("a", "lockDelayCount") == 1, "the lease must have ended, and its lock-delay must apply")
     expect(testbed.cluster.count("b", "queueLength") == 0, "the claim still waits")
 
@@ -521,7 +525,7 @@ def notice_comes_before_the_end_and_a_renewal_does_not_undo_it(testbed):
     driver.start_acquire("a", HOUR, notice=HOUR // 2).fails("BAD_FIELD")
     usual, early = driver.acquire("usual", HOUR), driver.acquire("early", HOUR, notice=HOUR // 4)
     testbed.hold(REQUESTS)
-    driver.suspend(HOUR * 88 // 100)
+    driver.suspend(usual.remaining - HOUR * 12 // 100)
     expect(early.wait_for_notice() > 0, "notice came only with the loss")
     expect(not usual.should_stop(), "notice came with more than a tenth of the ttl left")
     driver.suspend(HOUR * 3 // 100)
@@ -542,7 +546,7 @@ def the_first_query_after_a_suspension_gets_notice(testbed):
         lease = driver.acquire(f"a/{number}", HOUR)
         testbed.stays_held(0, lease)
         expect(not lease.should_stop(), "a new lease has notice")
-        driver.suspend(HOUR * 95 // 100)
+        driver.suspend(lease.remaining - HOUR // 20)
         expect(lease.should_stop(), "there is no notice after a suspension")
 
 
@@ -607,6 +611,8 @@ def a_dead_waiter_leaves_the_queue_and_a_late_one_queues_again(testbed):
     testbed.wait_for_count("late", "queueLength", 0)
     late.signal(signal.SIGCONT)
     testbed.wait_for_count("late", "queueLength", 1)
+    warnings = wait_for(lambda: late.warnings("lost its place"), "the warning that the waiter has lost its place")
+    expect(len(warnings) == 1, f"the waiter has lost its place once: {warnings}")
 
     # The client also queues again if an operator ends its lease before the response arrives.
     testbed.hold(RESPONSES)

@@ -57,7 +57,7 @@ class ShardBenchmark:
             request = driver.start_acquire(f"commit/{number}", HOUR)
             request.succeeds()
             times.append(time.monotonic() - request.sent_at)
-        driver.send("close").succeeds()
+        driver.exit()
         return statistics.median(times)
 
     def shares(self):

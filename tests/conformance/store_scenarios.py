@@ -2,11 +2,11 @@
 
 import base64
 import signal
-from contextlib import closing, suppress
+from contextlib import suppress
 
 from cluster import wait_for
-from driver import HOUR, expect
-from relay import REQUESTS, RESPONSES, Relay, connect
+from driver import HOUR, SHORT_TIMEOUT, expect
+from relay import REQUESTS, RESPONSES, connect
 from report_scenarios import LOSS, close, expect_logged
 from scenarios import scenario
 from testbed import PAUSE
@@ -35,6 +35,8 @@ def a_stale_token_loses_the_lease_but_the_claim_stays_until_the_release(testbed)
     # This expiry shows that the renewals have stopped. It also gives a premature Cancel the time to arrive.
     testbed.wait_for_count(expiring.resource, "holderCount", 0)
     expect(cluster.token(released.resource) == released.token, "the claim has ended before the application has released it")
+    # No other client holds the resource, so the refusal must not say "held".
+    driver.start_acquire(released.resource).fails("UNAVAILABLE")
     released.send("release").fails("LOST")
     expect(testbed.rival.acquire(released.resource, 0, ["HELD", "IN_LOCK_DELAY"]), "the release has not freed the resource")
     close(driver)
@@ -44,8 +46,7 @@ def a_stale_token_loses_the_lease_but_the_claim_stays_until_the_release(testbed)
 
 def start_with_store_relay(testbed):
     """Returns a new driver, and the relay through which it reaches the store."""
-    relay = testbed.stack.enter_context(closing(Relay()))
-    relay.target = testbed.cluster.store
+    relay = testbed.start_relay(testbed.cluster.store)
     return testbed.start_driver(STORE=relay.address), relay
 
 
@@ -172,3 +173,31 @@ def a_token_that_the_cluster_does_not_confirm_loses_the_lease(testbed):
     lease.send("increment").fails("LOST", naming="lease has ended")
     lease.wait_for_loss()
     expect(cluster.counter("job") == 1, "an ended lease has changed the counter")
+
+
+@scenario(71, has_store=True)
+def a_plain_read_under_a_lease_shuts_out_the_previous_holder(testbed):
+    cluster, driver = testbed.cluster, testbed.connected_driver(timeout=SHORT_TIMEOUT)
+    for resource, options, kind in ("job", {}, {}), ("pool", {"slots": 1}, {"slots": 1, "kind": "LEASE_KIND_SLOT"}):
+        old = cluster.acquire(resource, **kind)
+        name, put = old.get("fencedAs", resource), {"put": {"key": "owner", "value": base64.b64encode(b"old").decode()}}
+        write = {"resource": name, "token": old["token"], "proof": old["proof"], "mutations": [put]}
+        driver.reads(name, "owner", None)
+        cluster.call_store("Write", **write)
+        cluster.release(old)
+        lease = driver.acquire(resource, HOUR, **options)
+        driver.reads(name, "owner", "old")
+        expect("code" in cluster.call_store("Write", ["STALE_TOKEN"], **write), f"the previous holder has written to {name!r} after the read")
+
+    # The store refuses this lease's token.
+    cluster.restart_store(testbed.stack, LEASEHOLD__FLOOR=str(lease.token + 2**45))
+    driver.reads(name, "owner", "old")
+    testbed.stays_held(0, lease)
+
+    # After a restart, the store can check no token without the cluster.
+    cluster.nodes[0].process.send_signal(signal.SIGSTOP)
+    try:
+        cluster.restart_store(testbed.stack)
+        driver.send("read", resource=name, key="owner").fails("UNAVAILABLE")
+    finally:
+        cluster.nodes[0].process.send_signal(signal.SIGCONT)

@@ -6,11 +6,11 @@ import signal
 import threading
 import time
 from concurrent.futures import Future
-from contextlib import suppress
+from contextlib import closing, suppress
 
 from cluster import WAIT_TIMEOUT, Cluster, wait_for
 from driver import Driver, expect
-from relay import connect
+from relay import Relay, connect
 from testkit import Failure
 
 # Seconds between two checks of a lease, and between two attempts of the rival.
@@ -91,13 +91,17 @@ class Testbed:
     def start_cluster(self, name, **options):
         return Cluster(self.stack, self.directory / name, self.binary, **options)
 
-    def start_driver(self, command=None, **variables):
-        """`variables` are named without LEASEHOLD_. The driver has not connected yet."""
+    def start_relay(self, target, listener=None):
+        return self.stack.enter_context(closing(Relay(target, listener)))
+
+    def start_driver(self, command=None, timeout=None, **variables):
+        """`timeout` replaces the request timeout. `variables` are named without LEASEHOLD_. The driver has not connected yet."""
+        command = [*(["env", f"DRIVER_TIMEOUT={timeout}"] if timeout else []), *(command or self.command)]
         variables.setdefault("ENDPOINTS", ",".join(relay.address for relay in self.cluster.relays))
         if self.cluster.store:
             variables.setdefault("STORE", self.cluster.store)
         name = f"driver-{next(self.driver_numbers)}"
-        driver = Driver(self.stack, self.directory, name, command or self.command, variables, self.leases)
+        driver = Driver(self.stack, self.directory, name, command, variables, self.leases)
         self.drivers.append(driver)
         return driver
 
@@ -112,10 +116,10 @@ class Testbed:
         for driver in self.drivers:
             driver.wait_for_exit()
 
-    def connected_driver(self):
+    def connected_driver(self, **options):
         """A driver that has had quick responses, and whose next request needs no handshake."""
-        driver = self.start_driver()
-        driver.acquire("warm-up").send("release").succeeds()
+        driver = self.start_driver(**options)
+        driver.acquire("warm-up", wait=WAIT_TIMEOUT * 1000).send("release").succeeds()
         return driver
 
     def hold(self, *kinds):

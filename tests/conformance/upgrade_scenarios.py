@@ -132,9 +132,9 @@ def without_a_valid_token_a_waiter_and_an_observer_fail_and_a_holder_keeps_tryin
     short.wait_for_loss()
     short.send("check").fails("LOST", naming="bearer token")
 
-    wait_for(lambda: (long.check() or 0) < ttl * 0.6, "a renewal to be overdue")
+    wait_for(lambda: (long.check() or 0) < long.remaining - ttl * 0.4, "a renewal to be overdue")
     replace_file(file, NEXT_TOKEN)
-    wait_for(lambda: (long.check() or 0) > ttl * 0.7, "a renewal with the new token")
+    wait_for(lambda: (long.check() or 0) > long.remaining - ttl * 0.3, "a renewal with the new token")
     testbed.stays_held(0, long)
     expect(BEARER_TOKEN not in driver.process.output(), "the log contains the bearer token")
 

@@ -1,9 +1,9 @@
-"""The scenarios for disconnected waiters. With a ttl of an hour, a waiting claim expires 30 s after its last renewal."""
+"""The scenarios for a waiter's place in the queue. With a ttl of an hour, a waiting claim expires 30 s after its last renewal."""
 
 import time
 
 from cluster import WAIT_TIMEOUT, wait_for
-from driver import HOUR, expect
+from driver import FOREVER, HOUR, SHORT_TIMEOUT, TTL, expect
 from relay import CONTROL, REQUESTS, RESPONSES, connect
 from scenarios import scenario, wait_behind_rival
 from testbed import PAUSE
@@ -79,3 +79,30 @@ def a_waiter_that_is_disconnected_at_its_turn_is_served_at_the_next(testbed):
     wait_for(lambda: busy.answer or third.done(), "the next grant")
     expect(not third.done(), "the rival has overtaken the waiter twice")
     testbed.stays_held(0, busy.lease())
+
+
+# One client gets half of the limit. The limit does not apply to a client that waits on a session.
+@scenario(72, settings="[limits]\nwaiting_calls_max = 4\n")
+def waiters_keep_their_order_at_the_limit_of_waiting_calls_and_a_new_one_fails(testbed):
+    driver, answers = testbed.connected_driver(timeout=SHORT_TIMEOUT), bytearray()
+    testbed.cluster.relays[0].rewrite = lambda data: answers.extend(data) or data
+    held, first = wait_behind_rival(testbed, driver, "a")
+    second = driver.start_acquire("a", wait=FOREVER)
+    testbed.wait_for_count("a", "queueLength", 2)
+
+    def polls_fit():
+        answers.clear()
+        time.sleep(TTL / 3 / 1000 + PAUSE)
+        return b"QUEUE_FULL" not in answers
+
+    # A slow node can make a waiter open a second call, so one round of polls without a refusal is enough.
+    wait_for(polls_fit, "two waiters to fit into two waiting calls")
+    third = driver.start_acquire("a", wait=FOREVER)
+    wait_for(lambda: third.answer or testbed.cluster.count("a", "queueLength") == 3, "the third waiter's error, or its claim")
+    if third.answer:
+        third.fails("QUEUE_FULL")
+    testbed.cluster.release(held)
+    for request in first, second:
+        lease = request.lease()
+        testbed.stays_held(0, lease)
+        lease.send("release").succeeds()
