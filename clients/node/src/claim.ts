@@ -1,10 +1,14 @@
 import { Causes } from "./causes.js";
-import { format, now, RESOLUTION } from "./clock.js";
+import { format, now } from "./clock.js";
 import type { Cancellation, Context } from "./context.js";
 import { LeaseLostError } from "./errors.js";
 import type { AcquireOptions } from "./options.js";
+import { RESOLUTION } from "./suspension.js";
 import type { Answer, Endpoint } from "./transport.js";
 import { decodeDuration, decodeInteger, type Failure, type WireLease } from "./wire.js";
+
+/** A time service can slow all clocks of Node, chrony by up to a twelfth. So only this part of a validity counts. */
+const TRUSTED_PART = 0.9;
 
 export type Ending = "loss" | "abandon" | "release";
 export type AcquireResponse = { lease: WireLease; clusterId: string };
@@ -34,6 +38,8 @@ export class Claim {
   readonly over = new AbortController();
 
   validUntil = Number.NEGATIVE_INFINITY;
+  /** When a third of the ttl has passed since the last renewal. */
+  renewalDueAt = Number.NEGATIVE_INFINITY;
   renewUntil = Number.POSITIVE_INFINITY;
   /** In base64. */
   proof = "";
@@ -72,14 +78,16 @@ export class Claim {
   /**
    * Applies a response, and returns whether it extends the lease.
    *
-   * The cluster applied the request after it was sent, so the lease lasts `validFor` from then. The clocks of the leader
-   * and the client may each be wrong by 0.1 %, and the cluster's rounding can add 2 ms.
+   * The cluster applied the request after it was sent, so the lease lasts `validFor` from then. The cluster's rounding
+   * can add 2 ms.
    */
   extend(sent: number, lease: WireLease): boolean {
     if (lease.isRevoked) [this.isRevoked, this.renewUntil] = [true, Number.NEGATIVE_INFINITY];
-    const until = sent + (decodeDuration(lease.validFor) / 1001) * 999 - 2 - RESOLUTION;
+    const validFor = decodeDuration(lease.validFor);
+    const until = sent + validFor * TRUSTED_PART - 2 - RESOLUTION;
     if (!(until > this.validUntil)) return false;
     this.validUntil = until;
+    this.renewalDueAt = sent + validFor - (this.ttl * 2) / 3;
     this.proof = lease.proof ?? this.proof;
     return true;
   }

@@ -1,23 +1,15 @@
-import os from "node:os";
 import { performance } from "node:perf_hooks";
 import { clearImmediate, clearTimeout, setImmediate, setTimeout } from "node:timers";
+import { suspendedTime } from "./suspension.js";
 
-/** How much of a suspension {@link now} can miss, which is one step of `os.uptime()`. */
-export const RESOLUTION = 10;
 /** The clock is polled this often, because timers stop while the machine is suspended. */
 export const TICK = 200;
-
-let lead = process.platform === "linux" ? Number.NEGATIVE_INFINITY : 0;
 
 /** The clock for timeouts. */
 export const monotonic = () => performance.now();
 
-/** The clock for leases. On Linux, the monotonic clock omits suspended time, so this adds the boot clock's lead. */
-export function now(): number {
-  // In this order, a pause between the two readings cannot count twice.
-  if (process.platform === "linux") lead = Math.max(lead, os.uptime() * 1000 - monotonic());
-  return monotonic() + lead;
-}
+/** The clock for leases. It also counts the time in which the machine was suspended. */
+export const now = () => suspendedTime() + monotonic();
 
 /**
  * Schedules an action, and returns a function that cancels it. The action runs after pending I/O, because a response

@@ -27,10 +27,9 @@ interface Schedule {
   hasFailed?: boolean;
 }
 
-const dueAt = (claim: Claim) => claim.validUntil - (claim.ttl * 2) / 3;
 const commitDelay = (claim: Claim) => Math.min(claim.ttl / 100, COMMIT_DELAY_MAX);
 /** The first attempt is sent early, because the node may delay it until it is due. */
-const newSchedule = (claim: Claim): Schedule => ({ sendAt: dueAt(claim) - commitDelay(claim), faults: 0 });
+const newSchedule = (claim: Claim): Schedule => ({ sendAt: claim.renewalDueAt - commitDelay(claim), faults: 0 });
 
 /**
  * Renews all leases of a client in batches, and triggers their stop notices and expiries. Its timer keeps the process
@@ -92,7 +91,7 @@ export class Renewer {
       const previous = schedule.batch?.endpoint;
       if (schedule.sendAt > time + (previous ? 0 : claim.ttl / 12) || time >= claim.renewUntil) continue;
       const timeout = Math.min(claim.ttl / 6, HEDGE_MAX);
-      const delay = previous ? 0 : Math.max(Math.min(commitDelay(claim), dueAt(claim) - time), 0);
+      const delay = previous ? 0 : Math.max(Math.min(commitDelay(claim), claim.renewalDueAt - time), 0);
       if (previous && !schedule.hasFailed) {
         claim.recordFailedRenewal(previous, silence(previous, timeout));
         // Not while the event loop is blocked, because a new connection may then fail.

@@ -1,0 +1,63 @@
+// On Linux, the monotonic clock omits the time in which the machine was suspended. Two other clocks count it.
+
+import { readFileSync } from "node:fs";
+import os from "node:os";
+import { performance } from "node:perf_hooks";
+
+/** How much of a suspension can be missed, which is one step of `os.uptime()`. */
+export const RESOLUTION = 10;
+/** A clock that falls back by more than this has a new origin. Less can be the rounding of a coarse clock. */
+const SETBACK_MIN = 2000;
+
+/** Compares a clock with the monotonic clock. */
+class Lead {
+  #lead?: number;
+
+  constructor(readonly read: () => number) {}
+
+  /** Returns how far the clock has jumped ahead since the last call, or `undefined` if it cannot be read. */
+  jump(): number | undefined {
+    const before = performance.now();
+    let reading: number;
+    try {
+      reading = this.read();
+    } catch {
+      return undefined;
+    }
+    if (!Number.isFinite(reading)) return undefined;
+    // With two bounds, a pause between the readings is neither a jump nor a setback.
+    const [least, most] = [reading - performance.now(), reading - before];
+    if (this.#lead === undefined || most < this.#lead - SETBACK_MIN) this.#lead = most;
+    const jump = Math.max(least - this.#lead, 0);
+    this.#lead += jump;
+    return jump;
+  }
+}
+
+const [bootClock, wallClock] = [new Lead(() => os.uptime() * 1000), new Lead(() => Date.now())];
+let isFuse: boolean | undefined;
+let total = 0;
+
+/** In some containers, a daemon (lxcfs) serves /proc/uptime. A read then blocks while that daemon hangs. */
+function isUptimeOnFuse(): boolean {
+  try {
+    return / \/proc\/uptime .* - fuse/.test(readFileSync("/proc/self/mountinfo", "latin1"));
+  } catch {
+    return false; // Without /proc, `os.uptime()` asks the kernel.
+  }
+}
+
+/**
+ * Returns the total of all suspensions since the first call. It never throws and never decreases. In doubt it counts too
+ * much, because that only ends a lease early.
+ */
+export function suspendedTime(): number {
+  if (process.platform !== "linux") return 0;
+  const wallJump = wallClock.jump() ?? 0;
+  // A suspension moves both clocks, so a file that can block is read only after the wall clock has jumped.
+  if (isFuse && wallJump < RESOLUTION) return total;
+  isFuse ??= isUptimeOnFuse();
+  const bootJump = bootClock.jump() ?? wallJump;
+  total += isFuse ? Math.min(bootJump, wallJump) : bootJump;
+  return total;
+}
