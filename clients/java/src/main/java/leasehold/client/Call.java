@@ -10,32 +10,36 @@ import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Future;
 import java.util.concurrent.ThreadLocalRandom;
-import java.util.function.Function;
 import java.util.function.IntPredicate;
 import java.util.function.Supplier;
 import leasehold.client.Failure.Kind;
-import leasehold.client.Transport.Attempt;
 import leasehold.client.Transport.Lane;
+import leasehold.client.Transport.Request;
 
 /**
  * A request with all its attempts. It tries one endpoint after another, until an attempt has a
- * definite response or the timeout has passed. A slow attempt stays open while the next one starts.
+ * definite response or the deadline has passed. A slow attempt stays open while the next one
+ * starts, except in a long poll.
  */
 final class Call {
   private static final long HEDGE_MIN = Clock.SECOND;
   static final long HEDGE_MAX = 5 * Clock.SECOND;
   static final long ATTEMPT_MAX = 60 * Clock.SECOND;
+  private static final long TIMER_LAG_MAX = 100 * Clock.MILLISECOND;
 
   /** It never completes exceptionally. */
   final CompletableFuture<Outcome> outcome = new CompletableFuture<>();
 
   private final Cluster cluster;
-  private final String path;
-  private final Supplier<Json> request;
-  private long deadline;
-  private long pollInterval;
+  private final String id;
+  private final String method;
+  private final Request request;
+  private final Deadline deadline;
   private IntPredicate mayRetry = unsettled -> true;
-  private Function<Outcome, Outcome> validate = Function.identity();
+  private boolean outlastsRejections;
+
+  /** Null unless this call is a long poll. */
+  private Poll poll;
 
   private final List<Attempt> open = new ArrayList<>();
   private Endpoint previous;
@@ -44,7 +48,6 @@ final class Call {
   private Future<?> timer;
   private int timerNumber;
   private long timerDueAt;
-  private boolean hasPaused;
 
   /** The attempt that the timer waits for; null during a backoff. */
   private Attempt latest;
@@ -56,12 +59,13 @@ final class Call {
   private int faultCount;
   private long firstFaultAt;
 
-  /** {@code request} builds the message of each attempt. The timeout starts now. */
-  Call(Cluster cluster, String path, Supplier<Json> request, long timeout) {
+  /** Only servers with this id accept the call. {@code message} builds each attempt's message. */
+  Call(Cluster cluster, String id, String method, Supplier<Json> message, Deadline deadline) {
     this.cluster = cluster;
-    this.path = path;
-    this.request = request;
-    deadline = System.nanoTime() + timeout;
+    this.id = id;
+    this.method = method;
+    this.deadline = deadline;
+    request = cluster.service.request(method, id, message);
     hedge = 3 * cluster.roundTrip;
   }
 
@@ -72,12 +76,9 @@ final class Call {
     return max(delay, min(last.retryAfter(), Clock.SECOND));
   }
 
-  /**
-   * Makes this call a long poll. Each attempt lasts two intervals, so two attempts overlap, and a
-   * waiting claim survives a silent node.
-   */
-  Call polling(long interval) {
-    pollInterval = interval;
+  /** Makes this call a long poll with one open attempt at a time, unless the state is null. */
+  Call polling(Poll state) {
+    poll = state;
     return this;
   }
 
@@ -87,9 +88,9 @@ final class Call {
     return this;
   }
 
-  /** Sets a function that can turn the outcome of an attempt into another. */
-  Call validating(Function<Outcome, Outcome> validation) {
-    validate = validation;
+  /** Makes the call go on even if all servers reject the client, because that may pass. */
+  Call outlastingRejections() {
+    outlastsRejections = true;
     return this;
   }
 
@@ -100,14 +101,17 @@ final class Call {
 
   synchronized Call start() {
     if (!outcome.isDone()) {
-      send();
+      cluster.calls.add(this);
+      send(cluster.after(previous), Lane.NEW_WAIT);
     }
     return this;
   }
 
-  /** Starts the call, and returns its response or throws. An interrupt does not end the wait. */
-  Outcome run() {
-    return start().outcome.join().orThrow();
+  /** Does the work of the timer's thread, in case that thread could not start or has died. */
+  synchronized void runOverdueTimer() {
+    if (System.nanoTime() - timerDueAt > TIMER_LAG_MAX) {
+      onTimer(timerNumber);
+    }
   }
 
   synchronized void abort() {
@@ -119,36 +123,40 @@ final class Call {
     return unsettled;
   }
 
-  /** Returns the nanoseconds until the deadline, which a pause of the process can move. */
-  synchronized long timeLeft() {
-    return deadline - System.nanoTime();
-  }
-
   /** Returns the error for a call without a definite response. */
   synchronized Failure summary() {
     String reason = "UNREACHABLE";
     for (Failure fault : faults.values()) {
       reason = fault.isFault() ? fault.reason() : "UNREACHABLE";
     }
-    String message = path.substring(path.lastIndexOf('/') + 1) + " got no definite answer" + causes;
+    String message = method + " got no definite answer" + causes;
     return unsettled > 0
         ? Failure.unknown(Kind.FAULT, message)
         : Failure.notApplied(Kind.FAULT, reason, message);
   }
 
-  private void send() {
-    boolean isPoll = pollInterval > 0;
-    long limit = isPoll ? 2 * pollInterval : min(cluster.timeout, ATTEMPT_MAX);
-    previous = cluster.after(previous);
-    Lane lane = !isPoll ? Lane.CALL : open.size() < 2 ? Lane.NEW_WAIT : Lane.WAIT;
-    Attempt attempt = cluster.transport.post(previous, lane, path, request, limit);
+  /** The lane applies only to a poll. */
+  private void send(Endpoint endpoint, Lane pollLane) {
+    previous = endpoint;
+    if (!id.equals(cluster.identity.id())) {
+      String message = "the client has left the " + cluster.service.group + " " + id;
+      finish(
+          new Outcome(
+              endpoint, Failure.notApplied(Kind.REJECTION, cluster.service.conflict, message)));
+      return;
+    }
+    long limit =
+        poll == null
+            ? min(cluster.timeout, ATTEMPT_MAX)
+            : poll.nextTimeout(endpoint, deadline.left() - cluster.timeout);
+    Attempt attempt =
+        cluster.transport.post(endpoint, poll == null ? Lane.CALL : pollLane, request, limit);
     latest = attempt;
     open.add(attempt);
     unsettled++;
     hedge = min(max(hedge, HEDGE_MIN), hedgeMax());
-    // A poll has no response while it waits, so a single one may never have arrived.
-    schedule(!isPoll ? hedge : open.size() > 1 ? pollInterval : min(pollInterval, HEDGE_MIN));
-    attempt.outcome.thenAccept(result -> onOutcome(attempt, validate.apply(result)));
+    schedule(poll == null ? hedge : HEDGE_MIN);
+    attempt.outcome.thenAccept(result -> onOutcome(attempt, result));
   }
 
   private long hedgeMax() {
@@ -168,29 +176,31 @@ final class Call {
       if (!faults.isEmpty()) {
         cluster.preferred = attempt.endpoint;
       }
-      if (pollInterval == 0) {
+      if (poll == null) {
         cluster.roundTrip = took;
       }
       finish(result);
       return;
     }
-    boolean isAnsweredPoll = pollInterval > 0 && failure.kind() != Kind.SILENCE;
-    boolean hasRunOut = isAnsweredPoll && failure.kind() == Kind.DEADLINE;
-    if (hasRunOut || isAnsweredPoll && took >= HEDGE_MIN && !failure.is("NO_LEADER")) {
+    if (poll != null && poll.hasWaited(attempt.endpoint, failure, took)) {
       // The claim has waited at this node, so the earlier faults were no outage.
+      cluster.preferred = faults.isEmpty() ? cluster.preferred : attempt.endpoint;
       faults.clear();
       causes.clear();
       faultCount = 0;
-    }
-    if (failure.kind() == Kind.REJECTION && isRejectedByAll(attempt.endpoint, failure)) {
-      finish(result);
-    } else if (!hasRunOut) {
-      record(attempt.endpoint, failure);
-      // After a broken poll, grants skip the claim until the next poll arrives.
-      if (attempt == latest || isAnsweredPoll) {
-        latest = null;
-        schedule(backoff(faultCount, failure));
+      if (failure.kind() == Kind.DEADLINE && !deadline.isOver()) {
+        send(attempt.endpoint, Lane.IMMEDIATE);
+        return;
       }
+    }
+    boolean isFinal = isRejectedByAll(attempt.endpoint, failure);
+    record(attempt.endpoint, failure);
+    long backoff = backoff(faultCount, failure);
+    if (isFinal || poll != null && poll.isShutOut(failure, backoff)) {
+      finish(result);
+    } else if (attempt == latest) {
+      latest = null;
+      schedule(backoff);
     }
   }
 
@@ -199,12 +209,24 @@ final class Call {
    * bearer token, a node that fails counts too, unless it got as far as looking for the leader.
    */
   private boolean isRejectedByAll(Endpoint endpoint, Failure rejection) {
+    // A waiter outlasts a conflict of cluster ids, and so keeps its place if the conflict passes.
+    if (rejection.kind() != Kind.REJECTION
+        || outlastsRejections
+        || poll != null && rejection.isConflict()) {
+      return false;
+    }
     boolean isToken = rejection.is("NOT_AUTHENTICATED");
-    return faults.size() == cluster.endpoints.size()
+    return haveAllFailed()
         && faults.keySet().iterator().next() == endpoint
         && faults.get(endpoint).is(rejection.reason())
         && faults.values().stream()
             .allMatch(fault -> isToken ? !fault.is("NO_LEADER") : fault.is(rejection.reason()));
+  }
+
+  private boolean haveAllFailed() {
+    List<Endpoint> endpoints = cluster.endpoints();
+    faults.keySet().retainAll(endpoints);
+    return faults.size() == endpoints.size();
   }
 
   private void record(Endpoint endpoint, Failure fault) {
@@ -213,10 +235,8 @@ final class Call {
     faults.remove(endpoint);
     faults.put(endpoint, fault);
     causes.add(endpoint, fault);
-    boolean hasTimeLeft = deadline - now > 0;
-    if (hasTimeLeft
-        && faults.size() == cluster.endpoints.size()
-        && now - firstFaultAt > cluster.timeout) {
+    cluster.recordFault(endpoint, id, fault);
+    if (!deadline.isOver() && haveAllFailed() && now - firstFaultAt > cluster.timeout) {
       cluster.warn(summary());
     }
   }
@@ -226,16 +246,14 @@ final class Call {
       return;
     }
     long now = System.nanoTime();
-    if (!hasPaused && now - timerDueAt > HEDGE_MIN) {
-      // The process was paused, which must not look like an outage.
-      hasPaused = true;
-      deadline += now - timerDueAt;
+    if (now - timerDueAt > HEDGE_MIN) {
+      deadline.excuse(now - timerDueAt);
     }
-    boolean isOver = now - deadline >= 0;
-    if (latest != null && pollInterval > 0 && latest.isQueued && !isOver) {
-      schedule(HEDGE_MIN); // Another poll would only lengthen the queue.
+    boolean isOver = deadline.isOver();
+    if (latest != null && poll != null && !isOver) {
+      schedule(HEDGE_MIN); // The poll has its own timeout. This timer only measures pauses.
       return;
-    } else if (latest != null && (pollInterval == 0 || isOver)) {
+    } else if (latest != null) {
       long quiet = now - latest.endpoint.answeredAt;
       long waited = now - latest.startedAt;
       if (!isOver && quiet < hedge && (latest.isQueued || waited < hedgeMax())) {
@@ -246,12 +264,11 @@ final class Call {
       // A short last attempt is no sign of a silent endpoint.
       if (!isOver || !faults.containsKey(latest.endpoint)) {
         record(latest.endpoint, Failure.silence(latest.endpoint, waited));
-        cluster.transport.connections.discard();
       }
       hedge *= 2;
     }
     if (!isOver && mayRetry.test(unsettled)) {
-      send();
+      send(cluster.after(previous), Lane.NEW_WAIT);
       return;
     }
     cluster.preferred = cluster.after(previous);
@@ -268,13 +285,14 @@ final class Call {
     }
     int number = ++timerNumber;
     long now = System.nanoTime();
-    timerDueAt = now + max(min(delay, deadline - now), 0);
-    timer = Threads.after(timerDueAt - now, () -> onTimer(number));
+    timerDueAt = now + max(min(delay, deadline.left()), 0);
+    timer = cluster.threads.after(timerDueAt - now, () -> onTimer(number));
   }
 
   private void finish(Outcome result) {
     List<Attempt> unanswered = List.copyOf(open);
     open.clear();
+    cluster.calls.remove(this);
     if (timer != null) {
       timer.cancel(false);
     }

@@ -1,12 +1,17 @@
 package leasehold.client;
 
+import static java.lang.Math.max;
 import static java.lang.Math.min;
 
 import java.lang.System.Logger.Level;
+import java.util.Base64;
+import java.util.HexFormat;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicBoolean;
 import leasehold.client.Canceller.Cancellation;
+import leasehold.client.Canceller.Key;
+import leasehold.client.Canceller.Result;
 import leasehold.client.Failure.Kind;
 
 /**
@@ -20,6 +25,9 @@ final class Claim {
     ABANDON,
     RELEASE
   }
+
+  /** How long a lease without maxHold is renewed after its client was closed. */
+  private static final long HOLD_AFTER_CLOSE = 120 * Clock.SECOND;
 
   final String resource;
   final String requestId;
@@ -39,19 +47,29 @@ final class Claim {
   /** Completes at a loss, but not if the application has ended the lease. */
   final CompletableFuture<Failure> lost = new CompletableFuture<>();
 
+  /** The thread of {@link LeaseRequest#run}, while the work runs. */
+  volatile Thread worker;
+
   private final ClientContext context;
+  private final long receivedAt = Clock.now();
 
   /** Whether a lease of the same acquire has had a stop notice, or was lost. */
   private final AtomicBoolean isInterrupted;
 
   private long validUntil;
+  private long renewAt;
   private long renewUntil = Clock.NEVER;
+
+  /** Why the renewals stop at {@link #renewUntil}. */
+  private String whyRenewalsStop;
+
   private String proof = "";
   private boolean isRevoked;
 
   /** Whether the application has received the lease. */
   private boolean isInUse;
 
+  private boolean hasWarnedOfWaiter;
   private String notice;
   private Failure loss;
   private boolean isLossRecorded;
@@ -66,19 +84,18 @@ final class Claim {
 
   Claim(
       ClientContext context,
-      String resource,
-      String requestId,
+      Key key,
       Options options,
       Outcome granted,
       AtomicBoolean isInterrupted) {
     Json lease = granted.response().message("lease");
     this.context = context;
-    this.resource = resource;
-    this.requestId = requestId;
+    resource = key.resource();
+    requestId = key.requestId();
     this.options = options;
     this.isInterrupted = isInterrupted;
     fencedAs = lease.has("fencedAs") ? lease.text("fencedAs") : resource;
-    clusterId = granted.response().text("clusterId");
+    clusterId = key.clusterId();
     token = lease.number("token");
     slot = (int) lease.number("slot");
     ttl = lease.duration("ttl");
@@ -90,20 +107,21 @@ final class Claim {
    * Applies a response, and returns whether it extends the lease.
    *
    * <p>The cluster applied the request after it was sent, so the lease lasts {@code validFor} from
-   * then. The clocks of the leader and the client may each be wrong by 0.1 %, and the cluster's
-   * rounding can add 2 ms.
+   * then. Only nine tenths of that count, because a time service can slow the {@link Clock} by a
+   * twelfth. The cluster's rounding can add 2 ms.
    */
   synchronized boolean extend(long sent, Json lease) {
     if (lease.flag("isRevoked")) {
       isRevoked = true;
-      renewUntil = 0;
+      stopRenewals(0, "it was revoked");
     }
-    long margin = 2 * Clock.MILLISECOND + Clock.RESOLUTION;
-    long until = sent + lease.duration("validFor") / 1001 * 999 - margin;
+    long validFor = lease.duration("validFor");
+    long until = sent + validFor / 10 * 9 - 2 * Clock.MILLISECOND - Clock.RESOLUTION;
     if (until <= validUntil) {
       return false;
     }
     validUntil = until;
+    renewAt = sent + validFor - ttl * 2 / 3;
     proof = lease.has("proof") ? lease.text("proof") : proof;
     return true;
   }
@@ -153,7 +171,11 @@ final class Claim {
     remaining(now);
     isInUse = !stopped.isDone();
     if (isInUse && options.maxHold() > 0) {
-      renewUntil = now + options.maxHold() - Clock.RESOLUTION;
+      String why = "its maxHold of " + Clock.format(options.maxHold()) + " has passed";
+      stopRenewals(now + options.maxHold() - Clock.RESOLUTION, why);
+    }
+    if (isInUse) {
+      HeldLeases.add(this);
     }
     return isInUse;
   }
@@ -175,10 +197,30 @@ final class Claim {
     return isEndedByApplication ? cancellation : null;
   }
 
-  synchronized void close() {
-    if (update(Clock.now())) {
-      finish("the client was closed", Ending.ABANDON);
+  /** The work may still run after the client was closed, so the lease stays for a limited time. */
+  synchronized void onClose() {
+    long now = Clock.now();
+    if (update(now)) {
+      sendNotice("the client was closed");
+      if (options.maxHold() == 0) {
+        stopRenewals(now + HOLD_AFTER_CLOSE, "the client was closed two minutes ago");
+      }
     }
+  }
+
+  /** A shutdown hook may wait for the work for ever, if the work itself has called exit. */
+  void stopIfWorkerExits() {
+    Thread thread = worker;
+    if (thread != null && isRenewable(Clock.now()) && Shutdown.hasTrapped(thread)) {
+      stopRenewals(0, "its work has called System.exit");
+    }
+  }
+
+  /** Returns true at most once, if the application has had this lease since that instant. */
+  synchronized boolean takeWarning(long since) {
+    boolean isDue = isInUse && !hasWarnedOfWaiter && receivedAt <= since;
+    hasWarnedOfWaiter |= isDue;
+    return isDue;
   }
 
   /** The argument is the metadata of the refusal ENDED. */
@@ -222,6 +264,10 @@ final class Claim {
     return loss;
   }
 
+  boolean isValid() {
+    return loss() == null;
+  }
+
   /** Triggers what is due. Returns the instant of the next transition, or NEVER after the last. */
   synchronized long nextTransition(long now) {
     if (!update(now)) {
@@ -238,6 +284,11 @@ final class Claim {
     return validUntil;
   }
 
+  /** Returns the instant at which a third of the ttl has passed since the last renewal. */
+  synchronized long renewAt() {
+    return renewAt;
+  }
+
   synchronized boolean isRevoked() {
     return isRevoked;
   }
@@ -250,9 +301,10 @@ final class Claim {
     return isEndedByApplication;
   }
 
-  /** Returns the newest proof of the grant, in base64. */
-  synchronized String proof() {
-    return proof;
+  /** Returns the grant with its newest proof. */
+  synchronized Grant grant() {
+    String hex = HexFormat.of().formatHex(Base64.getDecoder().decode(proof));
+    return new Grant(fencedAs, token, clusterId, hex, options.isShared());
   }
 
   /** Hides the request id, because any client that knows it can end the lease. */
@@ -269,14 +321,27 @@ final class Claim {
       finish(whyNotRenewed(now), Ending.LOSS);
       return false;
     } else if (!stopped.isDone() && (now >= validUntil - noticePeriod || now >= renewUntil)) {
-      notice = whyNotRenewed(now);
+      sendNotice(whyNotRenewed(now));
+    }
+    return true;
+  }
+
+  private void sendNotice(String why) {
+    if (!stopped.isDone()) {
+      notice = why;
       isInterrupted.set(true);
       if (isInUse) {
-        Log.write(Level.WARNING, "stop notice: " + notice + " " + attributes());
+        Log.write(Level.WARNING, "stop notice: " + why + " " + attributes());
       }
       stopped.complete(false);
     }
-    return true;
+  }
+
+  private synchronized void stopRenewals(long instant, String why) {
+    if (instant < renewUntil) {
+      renewUntil = instant;
+      whyRenewalsStop = why;
+    }
   }
 
   /** Invalidates the lease, and only then tells the cluster. */
@@ -285,7 +350,27 @@ final class Claim {
     boolean isReleased = how == Ending.RELEASE;
     boolean workStopped = !isInUse || isReleased && options.holdAtLeast() == 0;
     boolean isAbandoned = isInUse && (!isReleased || isInterrupted.get());
-    cancellation = context.canceller.cancel(resource, requestId, workStopped, isAbandoned);
+    boolean isGivenUp = isEndedByApplication && isInUse && !isLossRecorded;
+    String cause = isInUse ? OwnClaims.LOST_LEASE : OwnClaims.UNUSED_GRANT;
+    cancellation =
+        context.canceller.cancel(
+            new Key(clusterId, resource, requestId),
+            workStopped,
+            isAbandoned,
+            false,
+            result -> {
+              // The application expects the delay after a valid lease that it has ended itself.
+              boolean isExpected =
+                  isGivenUp && result != Result.HAD_ENDED && result != Result.FAILED;
+              if (!isExpected
+                  && (result.mayLeaveDelay() || !workStopped && result == Result.ENDED)) {
+                long held = Clock.now() - receivedAt;
+                long delay = max(options.lockDelay(), options.holdAtLeast() - held);
+                context.own.block(
+                    resource, token, delay + (result == Result.FAILED ? ttl : 0), cause);
+              }
+            });
+    context.own.remove(this);
   }
 
   /** The first cause wins. */
@@ -297,7 +382,9 @@ final class Claim {
       recordLoss(why);
     }
     loss = cause;
-    renewUntil = 0;
+    stopRenewals(0, why);
+    HeldLeases.remove(this);
+    context.cluster.identity.removeLease();
     stopped.complete(isEndedByApplication);
     if (!isEndedByApplication) {
       lost.complete(cause);
@@ -313,12 +400,7 @@ final class Claim {
   }
 
   private String whyNotRenewed(long now) {
-    if (isRevoked) {
-      return "it was revoked" + causes();
-    } else if (now >= renewUntil) {
-      return "its maxHold of " + Clock.format(options.maxHold()) + " has passed" + causes();
-    }
-    return "no renewal was confirmed in time" + causes();
+    return (now >= renewUntil ? whyRenewalsStop : "no renewal was confirmed in time") + causes();
   }
 
   private String causes() {

@@ -46,7 +46,8 @@ public final class ClientConfig {
 
   /**
    * Sets the addresses of 1 to 64 nodes, as "host:port" ({@code LEASEHOLD_ENDPOINTS}, separated by
-   * commas). List all nodes or a TCP load balancer, because the client does not discover others.
+   * commas). Each IP address of a name counts. List all nodes or a TCP load balancer, because the
+   * client does not discover others.
    */
   public ClientConfig endpoints(String... addresses) {
     endpoints = split(String.join(",", addresses));
@@ -61,8 +62,8 @@ public final class ClientConfig {
 
   /**
    * Sets the id of the only cluster that the client may use, as {@code leasehold status} shows it
-   * ({@code LEASEHOLD_CLUSTER_ID}). By default, the client keeps the id of the first node that
-   * responds. Set it in production, because the client does not compare its endpoints.
+   * ({@code LEASEHOLD_CLUSTER_ID}). By default, the client takes the id that all its endpoints
+   * report, and follows a restored cluster once it has no lease.
    */
   public ClientConfig clusterId(String id) {
     if (!id.matches("[!-~]{0,256}")) {

@@ -1,100 +1,101 @@
 package leasehold.client;
 
+import java.util.List;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicLong;
-import java.util.function.Function;
-import java.util.function.Supplier;
 import leasehold.client.Failure.Kind;
-import leasehold.client.Transport.Lane;
+import leasehold.client.Identity.Purpose;
 
-/** The state that all leases and calls of one client share. */
+/** The state that all leases and calls of one client share, and the steps that close it. */
 final class ClientContext {
-  private static final String STATUS = "/leasehold.lease.v1.ClusterService/Status";
-  private static final long SURVEY_INTERVAL = 60 * Clock.SECOND;
-
   final Cluster cluster;
   final Canceller canceller;
+  final Renewer renewer;
+  final OwnClaims own = new OwnClaims();
   final Pauses pauses = new Pauses();
   final AtomicLong losses = new AtomicLong();
   final AtomicLong failedRenewals = new AtomicLong();
-  volatile boolean isClosed;
-  private long surveyedAt = System.nanoTime() - SURVEY_INTERVAL;
+  final Set<Acquisition> acquisitions = ConcurrentHashMap.newKeySet();
+
+  /** Each of these ends a read or an observer that is waiting now. */
+  final Set<Runnable> readers = ConcurrentHashMap.newKeySet();
+
+  private final AtomicBoolean isClosed = new AtomicBoolean();
+
+  /** Whether {@link #close} is done, and has left the rest to the end of the last lease. */
+  private volatile boolean isDraining;
 
   ClientContext(ClientConfig config) {
-    cluster = new Cluster(config, config.endpoints, "LEASEHOLD_ENDPOINTS");
-    cluster.transport.clusterId = config.clusterId;
+    cluster = Cluster.of(Service.NODES, config);
     canceller = new Canceller(cluster);
+    renewer = new Renewer(this);
   }
 
   void checkOpen() {
-    if (isClosed) {
+    if (isClosed.get()) {
       throw Failure.CLOSED.toException();
     }
   }
 
-  /** Returns a call of the lease service, which is not started yet. */
-  Call call(String method, Supplier<Json> request, long timeout) {
-    checkOpen();
-    return new Call(cluster, Transport.LEASE_SERVICE + method, request, timeout);
+  /** Returns the response of a read. An interrupt or {@link #close} ends it. */
+  Json read(String method, Json request, Deadline deadline) {
+    var runner = CallRunner.interruptible();
+    Runnable end = runner::abort;
+    readers.add(end);
+    try {
+      checkOpen();
+      return cluster
+          .run(
+              Purpose.READ,
+              deadline,
+              runner,
+              id -> new Call(cluster, id, method, () -> request, deadline))
+          .orThrow()
+          .response();
+    } finally {
+      readers.remove(end);
+    }
   }
 
-  /** Reads with {@code run}, which starts a call and returns its response or throws. */
-  Outcome read(String method, Json request, long timeout, Function<Call, Outcome> run) {
-    findCluster(timeout, run);
-    return run.apply(call(method, () -> request, timeout));
-  }
-
-  /** The first id is final, because leases of two clusters do not exclude each other. */
-  void findCluster(long timeout, Function<Call, Outcome> run) {
-    checkOpen();
-    Transport transport = cluster.transport;
-    if (transport.clusterId.isEmpty()) {
-      var status = new Call(cluster, STATUS, Json::new, timeout);
-      Json found = run.apply(status.validating(ClientContext::validateStatus)).response();
-      synchronized (this) {
-        if (transport.clusterId.isEmpty()) {
-          transport.clusterId = found.text("clusterId");
-        }
-      }
+  /** See {@link Leasehold#close}. */
+  void close() {
+    if (isClosed.getAndSet(true)) {
+      return;
+    }
+    var deadline = new Deadline(cluster.timeout);
+    var runner = CallRunner.uninterruptible();
+    List<Acquisition> waiters = List.copyOf(acquisitions);
+    waiters.forEach(waiter -> waiter.calls.abort());
+    readers.forEach(Runnable::run);
+    renewer.claims().forEach(Claim::onClose);
+    waiters.forEach(waiter -> runner.await(waiter.ended, deadline.left()));
+    Failure failure = Canceller.awaitAll(canceller.pending(), runner, deadline.left());
+    isDraining = true;
+    if (stopIfDrained(deadline.left())) {
+      cluster.awaitThreads();
+    } else {
+      Log.flush();
+    }
+    if (failure != null && failure != Failure.CLOSED) {
+      String message = "some claims remain until they expire: " + failure.message();
+      throw Failure.unknown(Kind.FAULT, message).toException();
     }
   }
 
   /**
-   * Asks each endpoint for its role, in the background and at most once a minute. Calls then prefer
-   * the leader, because a forwarded call takes a quarter longer.
+   * If the client is closed and has no lease, waits for its Cancels for this long, and ends its
+   * threads and connections. Returns whether it did.
    */
-  synchronized void survey() {
-    if (cluster.endpoints.size() == 1 || System.nanoTime() - surveyedAt < SURVEY_INTERVAL) {
-      return;
+  boolean stopIfDrained(long timeout) {
+    if (!isDraining || !own.isEmpty()) {
+      return false;
     }
-    surveyedAt = System.nanoTime();
-    for (Endpoint endpoint : cluster.endpoints) {
-      var attempt = cluster.transport.post(endpoint, Lane.RENEWAL, STATUS, Json::new, Clock.SECOND);
-      attempt.outcome.thenAccept(
-          status -> {
-            if (status.failure() == null
-                && status.response().text("role").equals("NODE_ROLE_LEADER")
-                && status.response().text("clusterId").equals(cluster.transport.clusterId)) {
-              cluster.preferred = endpoint;
-            }
-          });
-    }
-  }
-
-  private static Outcome validateStatus(Outcome status) {
-    Endpoint node = status.endpoint();
-    Failure failure = status.failure();
-    if (failure != null && failure.is("NOT_ALLOWED")) {
-      // The node's message asks for "inspect" on all resources, but any permission is enough.
-      String message =
-          "%s has no permissions; the access file of %s must give it one, such as \"hold\""
-              .formatted(failure.metadata().get("principal"), node);
-      failure = new Failure(Kind.REFUSAL, "NOT_ALLOWED", message, failure.metadata(), false, 0);
-    } else if (failure == null && status.response().text("role").equals("NODE_ROLE_REMOVED")) {
-      failure = Failure.notApplied(Kind.FAULT, "NODE_REMOVED", node + " has left its cluster");
-    } else if (failure == null && !status.response().has("clusterId")) {
-      String message = node + " does not belong to a cluster yet; run `leasehold cluster init`";
-      failure = Failure.notApplied(Kind.FAULT, "NO_LEADER", message);
-    }
-    return failure == null ? status : new Outcome(node, failure);
+    Canceller.awaitAll(canceller.pending(), CallRunner.uninterruptible(), timeout);
+    canceller.abort();
+    cluster.close();
+    renewer.wakeUp();
+    return true;
   }
 }

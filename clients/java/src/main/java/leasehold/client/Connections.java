@@ -1,100 +1,80 @@
 package leasehold.client;
 
+import java.io.IOException;
 import java.lang.System.Logger.Level;
-import java.net.http.HttpClient;
-import java.time.Duration;
-import java.util.Objects;
-import java.util.stream.Stream;
+import java.util.ArrayDeque;
+import java.util.Deque;
+import java.util.HashMap;
+import java.util.Map;
+import java.util.function.Predicate;
 import javax.net.ssl.SSLContext;
 
-/**
- * The connection pools of a client. They use HTTP/1.1, because a hedged request then gets another
- * connection. With HTTP/2, it would stay on the silent one.
- */
+/** The pool of a client's idle connections. It also chooses the TLS files for new connections. */
 final class Connections {
   /** How long the client uses its previous TLS files after the new ones have failed. */
   private static final long FALLBACK = 10 * Clock.SECOND;
 
-  // A discarded pool keeps a thread until it is garbage collected, so discards are rare.
+  private static final long IDLE_MAX = 30 * Clock.SECOND;
+  private static final int IDLE_PER_ENDPOINT_MAX = 64;
+
+  /** Limits the handshakes that one silent node causes at the others. */
   private static final long DISCARD_INTERVAL = 5 * Clock.SECOND;
-  private static final long DISCARD_INTERVAL_IN_OUTAGE = 60 * Clock.SECOND;
 
-  /** The pools for one version of the TLS files. */
-  static final class Pools {
-    private final SSLContext tls;
-    private HttpClient calls;
-    private HttpClient renewals;
-    private boolean hasWarned;
+  private final Threads threads;
 
-    private Pools(SSLContext tls) {
-      this.tls = tls;
-    }
+  /** The connection that was used last comes first, so that the others expire. */
+  private final Map<Endpoint, Deque<Connection>> idle = new HashMap<>();
 
-    /**
-     * Renewals have their own pool, so that they do not meet the many idle connections of calls.
-     */
-    synchronized HttpClient client(boolean isRenewal) {
-      if (isRenewal) {
-        return renewals = renewals == null ? newClient() : renewals;
-      }
-      return calls = calls == null ? newClient() : calls;
-    }
+  private SSLContext latest;
 
-    private synchronized void discard() {
-      calls = null;
-      renewals = null;
-    }
+  /** The last TLS files that got a response; null before the first response. */
+  private SSLContext proven;
 
-    /** Before Java 21, only the garbage collector ends an HttpClient. */
-    private synchronized void close() {
-      for (Object client : new Object[] {calls, renewals}) {
-        if (client instanceof AutoCloseable) {
-          try {
-            HttpClient.class.getMethod("shutdownNow").invoke(client);
-          } catch (ReflectiveOperationException e) {
-            throw new IllegalStateException(e);
-          }
-        }
-      }
-      discard();
-    }
+  private boolean hasWarned;
+  private long failedAt = System.nanoTime() - FALLBACK;
+  private long discardedAt = System.nanoTime() - DISCARD_INTERVAL;
+  private boolean isSweepScheduled;
+  private boolean isClosed;
 
-    private HttpClient newClient() {
-      return HttpClient.newBuilder()
-          .version(HttpClient.Version.HTTP_1_1)
-          .proxy(HttpClient.Builder.NO_PROXY)
-          .connectTimeout(Duration.ofSeconds(10))
-          .executor(Threads.UNLIMITED)
-          .sslContext(tls)
-          .build();
-    }
+  Connections(Threads threads) {
+    this.threads = threads;
   }
 
-  private Pools latest;
-
-  /** The last pools that got a response; null before the first response. */
-  private Pools proven;
-
-  private long failedAt = System.nanoTime() - FALLBACK;
-  private long discardedAt = System.nanoTime() - DISCARD_INTERVAL_IN_OUTAGE;
-  private boolean hasRespondedSinceDiscard;
-
-  synchronized Pools pools(SSLContext tls) {
-    if (latest == null || latest.tls != tls) {
-      latest = new Pools(tls);
+  /** Returns an idle connection, or one that is not connected yet. */
+  synchronized Connection take(Endpoint endpoint, SSLContext current) throws IOException {
+    if (latest != current) {
+      latest = current;
+      hasWarned = false;
       failedAt = System.nanoTime() - FALLBACK;
     }
-    return proven != null && System.nanoTime() - failedAt < FALLBACK ? proven : latest;
+    SSLContext tls = proven != null && System.nanoTime() - failedAt < FALLBACK ? proven : latest;
+    Deque<Connection> candidates = idle.get(endpoint);
+    for (Connection next; candidates != null && (next = candidates.poll()) != null; next.close()) {
+      if (next.tls == tls && !next.isStale()) {
+        return next;
+      }
+    }
+    return new Connection(endpoint, tls);
+  }
+
+  /** Takes a connection back after a complete response. */
+  synchronized void put(Connection connection) {
+    Deque<Connection> others = idle.computeIfAbsent(connection.endpoint, it -> new ArrayDeque<>());
+    if (isClosed || !connection.staysOpen() || others.size() == IDLE_PER_ENDPOINT_MAX) {
+      connection.close();
+    } else {
+      others.push(connection);
+      scheduleSweep();
+    }
   }
 
   synchronized boolean hasResponded() {
     return proven != null;
   }
 
-  synchronized void recordResponse(Pools pools) {
-    hasRespondedSinceDiscard = true;
-    if (pools == latest) {
-      proven = pools;
+  synchronized void recordResponse(Connection connection) {
+    if (connection.tls == latest) {
+      proven = latest;
     }
   }
 
@@ -102,11 +82,11 @@ final class Connections {
    * Records a broken connection or handshake. The client then alternates between its new and its
    * previous TLS files, because the new ones may be expired, or the servers may not trust them yet.
    */
-  synchronized void recordBreak(Pools pools, Failure failure) {
-    boolean areNew = pools == latest && proven != null && proven != latest;
+  synchronized void recordBreak(Connection connection, Failure failure) {
+    boolean areNew = connection.tls == latest && proven != null && proven != latest;
     failedAt = System.nanoTime() - (areNew ? 0 : FALLBACK);
-    if (areNew && !pools.hasWarned) {
-      pools.hasWarned = true;
+    if (areNew && !hasWarned) {
+      hasWarned = true;
       Log.write(
           Level.WARNING, "the new TLS files have failed; trying the old: " + failure.message());
     }
@@ -116,20 +96,37 @@ final class Connections {
    * Drops the idle connections after a timeout, because a NAT or a load balancer may have lost them
    * all.
    */
-  synchronized void discard() {
-    long interval = hasRespondedSinceDiscard ? DISCARD_INTERVAL : DISCARD_INTERVAL_IN_OUTAGE;
-    if (System.nanoTime() - discardedAt >= interval) {
-      discardedAt = System.nanoTime();
-      hasRespondedSinceDiscard = false;
-      inUse().forEach(Pools::discard);
-    }
+  synchronized void discard(Endpoint silent) {
+    boolean areAllDue = System.nanoTime() - discardedAt >= DISCARD_INTERVAL;
+    discardedAt = areAllDue ? System.nanoTime() : discardedAt;
+    closeIf(connection -> areAllDue || connection.endpoint == silent);
   }
 
   synchronized void close() {
-    inUse().forEach(Pools::close);
+    isClosed = true;
+    closeIf(connection -> true);
   }
 
-  private Stream<Pools> inUse() {
-    return Stream.of(latest, proven).filter(Objects::nonNull);
+  private void scheduleSweep() {
+    if (!isSweepScheduled && !idle.isEmpty()) {
+      isSweepScheduled = true;
+      threads.after(IDLE_MAX / 3, this::sweep);
+    }
+  }
+
+  private synchronized void sweep() {
+    isSweepScheduled = false;
+    closeIf(connection -> System.nanoTime() - connection.idleSince > IDLE_MAX);
+    scheduleSweep();
+  }
+
+  private void closeIf(Predicate<Connection> condition) {
+    for (Deque<Connection> connections : idle.values()) {
+      for (Connection connection : connections.stream().filter(condition).toList()) {
+        connections.remove(connection);
+        connection.close();
+      }
+    }
+    idle.values().removeIf(Deque::isEmpty);
   }
 }

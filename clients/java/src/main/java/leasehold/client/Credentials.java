@@ -7,6 +7,7 @@ import java.lang.System.Logger.Level;
 import java.nio.charset.StandardCharsets;
 import java.util.Arrays;
 import java.util.List;
+import java.util.concurrent.Executor;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.regex.Pattern;
 import javax.net.ssl.SSLContext;
@@ -58,14 +59,17 @@ final class Credentials {
   }
 
   /** Reloads at most once a second, and in the background, because the disk may be slow. */
-  void reloadSoon() {
+  void reloadSoon(Executor threads) {
     if (usesTls()
         && System.nanoTime() - loadedAt > Clock.SECOND
         && isReloading.compareAndSet(false, true)) {
-      Threads.UNLIMITED.execute(
+      threads.execute(
           () -> {
-            reload();
-            isReloading.set(false);
+            try {
+              reload();
+            } finally {
+              isReloading.set(false);
+            }
           });
     }
   }

@@ -52,6 +52,10 @@ record Failure(
     return new Failure(kind, "OUTCOME_UNKNOWN", message, Map.of(), true, 0);
   }
 
+  static Failure unreachable(String message) {
+    return notApplied(Kind.FAULT, "UNREACHABLE", message);
+  }
+
   static Failure silence(Endpoint endpoint, long waited) {
     return unknown(Kind.SILENCE, "no response from " + endpoint + " for " + Clock.format(waited));
   }
@@ -66,10 +70,8 @@ record Failure(
       return switch (code) {
         case "out_of_range", "invalid_argument" -> notApplied(Kind.REFUSAL, "BAD_FIELD", message);
         case "deadline_exceeded" -> unknown(Kind.DEADLINE, quoted);
-        case "unauthenticated" ->
-            notApplied(Kind.FAULT, "UNREACHABLE", server + " needs TLS; set LEASEHOLD_CA");
-        case "unimplemented" ->
-            notApplied(Kind.FAULT, "UNREACHABLE", quoted + "; check that it is the right server");
+        case "unauthenticated" -> unreachable(server + " needs TLS; set LEASEHOLD_CA");
+        case "unimplemented" -> unreachable(quoted + "; check that it is the right server");
         default -> unknown(Kind.FAULT, quoted);
       };
     }
@@ -81,9 +83,6 @@ record Failure(
         FAULT_CODES.contains(code)
             || !mayBeApplied && retryAfter > 0 && !reason.equals("GRACE_PERIOD");
     Kind kind = REJECTIONS.contains(reason) ? Kind.REJECTION : isFault ? Kind.FAULT : Kind.REFUSAL;
-    if (reason.equals("OTHER_CLUSTER")) {
-      message += "; if the cluster was restored or replaced, restart this application";
-    }
     if (kind != Kind.REFUSAL) {
       message = server + ": " + message + " (" + reason + ")";
     }
@@ -96,6 +95,11 @@ record Failure(
 
   boolean isFault() {
     return kind != Kind.REFUSAL && kind != Kind.REJECTION;
+  }
+
+  /** Returns whether a server belongs to another cluster or database than the call expects. */
+  boolean isConflict() {
+    return is("OTHER_CLUSTER") || is("WRONG_DATABASE");
   }
 
   boolean isStaleToken() {

@@ -1,13 +1,13 @@
 package leasehold.client;
 
 import java.util.Arrays;
-import java.util.Base64;
-import java.util.HexFormat;
 import java.util.List;
 import java.util.Optional;
+import java.util.function.BiFunction;
 import java.util.function.IntPredicate;
 import java.util.function.Supplier;
 import leasehold.client.Failure.Kind;
+import leasehold.client.StoreCalls.Result;
 
 /**
  * Reads and writes the keys of one resource, and sends a fencing token with each request. Each slot
@@ -51,14 +51,16 @@ public final class FencedStore {
    * value after the read, which makes read-modify-write safe.
    */
   public Optional<Entry> get(String key) {
-    Optional<Entry> found = read(() -> calls.get(this::scope, key));
+    Optional<Entry> found =
+        read((deadline, runner) -> calls.get(this::scope, key, deadline, runner));
     found.ifPresent(entry -> unnumbered.observe(entry.version()));
     return found;
   }
 
   /** Like {@link Store#list}, with the protection of {@link #get}. */
   public List<Entry> list(String prefix) {
-    List<Entry> entries = read(() -> calls.list(this::scope, prefix));
+    List<Entry> entries =
+        read((deadline, runner) -> calls.list(this::scope, prefix, deadline, runner));
     entries.forEach(entry -> unnumbered.observe(entry.version()));
     return entries;
   }
@@ -97,12 +99,19 @@ public final class FencedStore {
     checkWritable();
     List<Json> changes = Arrays.stream(mutations).map(Mutation::toJson).toList();
     if (lease == null) {
-      return send(changes, 0, unsettled -> unsettled == 0);
+      return sendUnnumbered(changes, unsettled -> unsettled == 0);
     }
+    long calledAt = System.nanoTime();
     lease.writing.lock();
     try {
       lease.check();
-      return send(changes, ++lease.sequence, unsettled -> lease.claim.loss() == null);
+      Deadline deadline = calls.deadlineAfterTurn(calledAt, lease.writeFailedAt);
+      Supplier<Json> request = request(changes, ++lease.sequence);
+      Result result = run(() -> calls.write(request, deadline, unsettled -> lease.claim.isValid()));
+      if (result.outcome().failure() != null && result.outcome().failure().isFault()) {
+        lease.writeFailedAt = System.nanoTime();
+      }
+      return revisionOf(result);
     } finally {
       lease.writing.unlock();
     }
@@ -125,16 +134,28 @@ public final class FencedStore {
     check();
     work.run();
     // The store accepts the record even after a loss, until the next holder has read the key.
-    send(record, 0, unsettled -> true);
+    sendUnnumbered(record, unsettled -> true);
     return true;
   }
 
-  private long send(List<Json> changes, long sequence, IntPredicate mayRetry) {
-    Supplier<Json> request = () -> scope().set("sequence", sequence).set("mutations", changes);
-    StoreCalls.Result result =
-        sequence == 0
-            ? unnumbered.send(grant.get(), request, mayRetry)
-            : calls.send("Write", request, calls.stores.timeout, mayRetry);
+  private long sendUnnumbered(List<Json> changes, IntPredicate mayRetry) {
+    return revisionOf(run(() -> unnumbered.send(grant.get(), request(changes, 0), mayRetry)));
+  }
+
+  private Supplier<Json> request(List<Json> changes, long sequence) {
+    return () -> scope().set("sequence", sequence).set("mutations", changes);
+  }
+
+  private <T> T run(Supplier<T> call) {
+    if (lease != null) {
+      return calls.underLease(call);
+    }
+    calls.checkOpen();
+    return call.get();
+  }
+
+  /** Returns the revision of a write, or throws. */
+  private long revisionOf(Result result) {
     Failure failure = result.outcome().failure();
     if (failure == null) {
       long revision = result.outcome().response().number("revision");
@@ -145,7 +166,7 @@ public final class FencedStore {
     }
     // These two refusals use up the sequence number, so all attempts get the same response.
     boolean isCertain = failure.is("VERSION_MISMATCH") || failure.is("VALUE_TOO_LARGE");
-    if (result.unsettled() > 0 && !failure.isFault() && !isCertain && failure != Failure.CLOSED) {
+    if (result.unsettled() > 0 && !failure.isFault() && !isCertain && !failure.is("CLOSED")) {
       failure = Failure.unknown(Kind.FAULT, "a write may have been applied: " + failure.message());
     } else if (result.unsettled() == 0 && (failure.isFault() || failure.isStaleToken())) {
       check();
@@ -153,10 +174,10 @@ public final class FencedStore {
     throw failure.toException();
   }
 
-  private <T> T read(Supplier<T> read) {
+  private <T> T read(BiFunction<Deadline, CallRunner, T> read) {
     check();
     try {
-      return read.get();
+      return run(() -> read.apply(new Deadline(calls.timeout), CallRunner.uninterruptible()));
     } catch (LeaseLostException e) {
       if (lease != null) {
         lease.claim.loseToStore(
@@ -181,11 +202,6 @@ public final class FencedStore {
   }
 
   private Json scope() {
-    Grant current = grant.get();
-    return new Json()
-        .set("resource", current.fencedAs())
-        .set("token", current.token())
-        .set("clusterId", current.clusterId)
-        .set("proof", Base64.getEncoder().encodeToString(HexFormat.of().parseHex(current.proof)));
+    return calls.scope(grant.get());
   }
 }

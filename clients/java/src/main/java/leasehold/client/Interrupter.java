@@ -28,7 +28,11 @@ final class Interrupter {
    */
   synchronized void close() {
     isClosed = true;
-    INNERMOST.set(enclosing);
+    if (enclosing == null) {
+      INNERMOST.remove(); // The thread may belong to a container, and outlive this class.
+    } else {
+      INNERMOST.set(enclosing);
+    }
     if (hasSetStatus) {
       Thread.interrupted();
     }

@@ -2,8 +2,6 @@ package leasehold.client;
 
 import java.lang.System.Logger.Level;
 import java.time.Duration;
-import java.util.Base64;
-import java.util.HexFormat;
 import java.util.Objects;
 import java.util.OptionalInt;
 import java.util.concurrent.CancellationException;
@@ -32,19 +30,24 @@ import leasehold.client.Claim.Ending;
 public final class Lease implements AutoCloseable {
   final Claim claim;
 
-  /** Held during a fenced write. It guards {@link #sequence}. */
-  final Lock writing = new ReentrantLock();
+  /** Held during a fenced write. It guards the next two fields. */
+  final Lock writing = new ReentrantLock(true);
 
   /** The sequence number of the last fenced write. */
   long sequence;
 
+  /** The {@link System#nanoTime} at which the last fault has ended a fenced write. */
+  long writeFailedAt = System.nanoTime();
+
   private final ClientContext context;
+  private final Threads threads;
   private final AtomicLong noteSequence = new AtomicLong();
   private volatile Interrupter interrupter;
 
   Lease(ClientContext context, Claim claim) {
     this.context = context;
     this.claim = claim;
+    threads = context.cluster.threads;
   }
 
   /** Returns the name that was given to {@link Leasehold#request}. */
@@ -75,8 +78,7 @@ public final class Lease implements AutoCloseable {
 
   /** Returns the data that another process needs to write under this lease. */
   public Grant grant() {
-    String proof = HexFormat.of().formatHex(Base64.getDecoder().decode(claim.proof()));
-    return new Grant(claim.fencedAs, claim.token, claim.clusterId, proof, claim.options.isShared());
+    return claim.grant();
   }
 
   /**
@@ -151,26 +153,19 @@ public final class Lease implements AutoCloseable {
    */
   public void onNotice(Runnable listener) {
     Objects.requireNonNull(listener);
-    listen(
-        claim.stopped,
-        isEndedByApplication -> {
-          if (!isEndedByApplication) {
-            Threads.UNLIMITED.execute(listener);
-          }
-        });
+    atNotice(() -> threads.callListener(listener));
   }
 
   /**
-   * Like {@link #onNotice}, for a loss or {@link Leasehold#close}. By then, another client may hold
-   * the resource, so stop the work at the notice.
+   * Like {@link #onNotice}, for a loss. By then, another client may hold the resource, so stop the
+   * work at the notice.
    */
   public void onLoss(Consumer<? super LeaseLostException> listener) {
     Objects.requireNonNull(listener);
     listen(
         claim.lost,
         loss ->
-            Threads.UNLIMITED.execute(
-                () -> listener.accept((LeaseLostException) loss.toException())));
+            threads.callListener(() -> listener.accept((LeaseLostException) loss.toException())));
   }
 
   /**
@@ -186,8 +181,9 @@ public final class Lease implements AutoCloseable {
             .set("note", Checks.text("the note", note, 0, 1_024))
             .set("sequence", noteSequence.incrementAndGet());
     check();
-    Call call = context.call("SetNote", () -> request, context.cluster.timeout);
-    Outcome outcome = call.start().outcome.join();
+    var deadline = new Deadline(context.cluster.timeout);
+    var call = new Call(context.cluster, claim.clusterId, "SetNote", () -> request, deadline);
+    Outcome outcome = CallRunner.uninterruptible().await(call);
     if (outcome.failure() != null && outcome.failure().is("ENDED")) {
       claim.loseToCluster(outcome.failure().metadata());
       check();
@@ -225,7 +221,7 @@ public final class Lease implements AutoCloseable {
   @Override
   public void close() {
     if (!claim.isEndedByApplication()) {
-      endAfterWork(Ending.ABANDON);
+      endAfterWork(Ending.ABANDON, context.cluster.timeout);
     }
   }
 
@@ -238,7 +234,14 @@ public final class Lease implements AutoCloseable {
   /** See {@link LeaseRequest#run}. */
   <T, E extends Exception> T run(Work.WithResult<T, E> work) throws E {
     interrupter = new Interrupter();
-    onNotice(interrupter::interrupt);
+    atNotice(
+        () -> {
+          // An interrupt can block while it closes a channel, so it gets a thread if there is one.
+          if (!threads.tryStart(interrupter::interrupt)) {
+            interrupter.interrupt();
+          }
+        });
+    claim.worker = Thread.currentThread();
     T result;
     try {
       result = work.call(this);
@@ -259,8 +262,16 @@ public final class Lease implements AutoCloseable {
 
   /** Ends the lease, and waits for the response. */
   void end(Ending how, long timeout) {
+    var deadline = new Deadline(timeout);
     Cancellation cancellation = claim.end(how);
-    Failure unconfirmed = cancellation == null ? null : cancellation.await(timeout);
+    Failure unconfirmed =
+        cancellation == null
+            ? null
+            : cancellation.await(CallRunner.uninterruptible(), deadline.left());
+    // After the last lease of a closed client, a container may look for threads at once.
+    if (cancellation != null && context.stopIfDrained(deadline.left())) {
+      context.cluster.awaitThreads();
+    }
     Failure failure = claim.loss();
     if (cancellation != null && !failure.isStaleToken()) {
       failure = cancellation.hadEnded() ? claim.loseAtRelease() : unconfirmed;
@@ -273,10 +284,11 @@ public final class Lease implements AutoCloseable {
 
   /** Returns the exception for a loss or a stop notice, or null. */
   private LeaseholdException endWork(Ending how) {
+    claim.worker = null;
     interrupter.close();
     LeaseholdException loss = null;
     try {
-      endAfterWork(how);
+      endAfterWork(how, context.cluster.timeout);
     } catch (LeaseLostException e) {
       loss = e;
     }
@@ -289,9 +301,9 @@ public final class Lease implements AutoCloseable {
   }
 
   /** Throws only for a loss. A response is of no use once the lease has expired. */
-  private void endAfterWork(Ending how) {
+  void endAfterWork(Ending how, long timeout) {
     try {
-      end(how, Math.min(context.cluster.timeout, claim.validUntil() - Clock.now()));
+      end(how, Math.min(timeout, claim.validUntil() - Clock.now()));
     } catch (LeaseLostException e) {
       throw e;
     } catch (LeaseholdException e) {
@@ -304,6 +316,16 @@ public final class Lease implements AutoCloseable {
     if (interrupter != null && !claim.stopped.getNow(true)) {
       interrupter.interrupt();
     }
+  }
+
+  private void atNotice(Runnable dispatch) {
+    listen(
+        claim.stopped,
+        isEndedByApplication -> {
+          if (!isEndedByApplication) {
+            dispatch.run();
+          }
+        });
   }
 
   private <T> void listen(CompletableFuture<T> event, Consumer<T> dispatch) {

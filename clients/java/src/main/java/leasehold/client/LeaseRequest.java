@@ -11,7 +11,8 @@ import java.util.function.Function;
  * The options of a lease, and the methods that acquire it. By default, the lease is exclusive, has
  * a ttl of 30 s, and the request does not wait. A request is immutable: each option returns a copy.
  *
- * <p>Leases are not reentrant: a second acquire waits for the first lease, even in one thread.
+ * <p>Leases are not reentrant. Inside {@link #run}, an acquire of the same resource does not wait.
+ * Elsewhere it waits for the first lease, and the client logs a warning after its timeout.
  */
 public final class LeaseRequest {
   private final List<String> resources;

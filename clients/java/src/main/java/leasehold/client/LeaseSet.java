@@ -3,12 +3,14 @@ package leasehold.client;
 import java.util.List;
 import java.util.NoSuchElementException;
 import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.function.ObjLongConsumer;
 import leasehold.client.Claim.Ending;
 
 /** The leases of {@link LeaseRequest#acquireAll}. It is thread-safe. */
 public final class LeaseSet implements AutoCloseable {
   private final List<Lease> leases;
   private final long timeout;
+  private volatile boolean isEnded;
 
   LeaseSet(List<Lease> leases, long timeout) {
     this.leases = leases;
@@ -60,36 +62,42 @@ public final class LeaseSet implements AutoCloseable {
    * notice or was lost, the history says "abandoned" for all.
    */
   public void release() {
-    end(Ending.RELEASE, true);
+    end(Ending.RELEASE);
   }
 
   /** Calls {@link Lease#abandon} for all leases, even if one fails. */
   public void abandon() {
-    end(Ending.ABANDON, true);
+    end(Ending.ABANDON);
   }
 
-  /** Like {@link Lease#close}, for all leases. */
+  /** Like {@link Lease#close}, for all leases. After a release of the set, it does nothing. */
   @Override
   public void close() {
-    if (leases.stream().noneMatch(lease -> lease.claim.isEndedByApplication())
-        || !leases.stream().allMatch(lease -> lease.claim.loss() != null)) {
-      end(Ending.ABANDON, false);
+    if (!isEnded) {
+      var open = leases.stream().filter(lease -> !lease.claim.isEndedByApplication()).toList();
+      end(open, Ending.ABANDON, (lease, left) -> lease.endAfterWork(Ending.ABANDON, left));
     }
   }
 
+  private void end(Ending how) {
+    end(leases, how, (lease, left) -> lease.end(how, left));
+  }
+
   /** The leases end concurrently, so that they share one timeout. A loss is thrown first. */
-  private void end(Ending how, boolean reportsOutage) {
-    long deadline = System.nanoTime() + timeout;
-    shouldStop(); // Reads the clock, because a notice of any lease counts for all.
-    leases.forEach(lease -> lease.claim.end(how));
+  private void end(List<Lease> open, Ending how, ObjLongConsumer<Lease> awaitEnd) {
+    isEnded = true;
+    var deadline = new Deadline(timeout);
+    // This reads the clock, because a notice of any lease counts for all.
+    open.forEach(Lease::shouldStop);
+    open.forEach(lease -> lease.claim.end(how));
     LeaseholdException first = null;
-    for (Lease lease : leases) {
+    for (Lease lease : open) {
       try {
-        lease.end(how, deadline - System.nanoTime());
+        awaitEnd.accept(lease, deadline.left());
       } catch (LeaseLostException e) {
         first = first instanceof LeaseLostException ? first : e;
       } catch (LeaseholdException e) {
-        first = first == null && reportsOutage ? e : first;
+        first = first == null ? e : first;
       }
     }
     if (first != null) {

@@ -13,11 +13,9 @@ import java.util.Collection;
 import java.util.Comparator;
 import java.util.List;
 import java.util.Optional;
-import java.util.Set;
-import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.CancellationException;
 import java.util.concurrent.atomic.AtomicLong;
 import java.util.concurrent.atomic.AtomicReference;
-import leasehold.client.Failure.Kind;
 
 /**
  * A client that acquires leases from one cluster, and renews them in the background. It is
@@ -35,9 +33,7 @@ public final class Leasehold implements AutoCloseable {
       Comparator.comparing(name -> name.getBytes(UTF_8), Arrays::compareUnsigned);
 
   private final ClientContext context;
-  private final Renewer renewer;
   private final String holder;
-  private final Set<Acquisition> acquisitions = ConcurrentHashMap.newKeySet();
   private final AtomicLong grants = new AtomicLong();
   private final AtomicReference<Duration> waitTime = new AtomicReference<>(Duration.ZERO);
 
@@ -48,7 +44,6 @@ public final class Leasehold implements AutoCloseable {
    */
   public Leasehold(ClientConfig config) {
     context = new ClientContext(config);
-    renewer = new Renewer(context);
     holder = config.holder == null ? defaultHolder() : config.holder;
   }
 
@@ -77,10 +72,12 @@ public final class Leasehold implements AutoCloseable {
    * {@code inspect}.
    *
    * @throws UnavailableException without a definite response
+   * @throws CancellationException if the thread is interrupted
    */
   public List<Holder> get(String resource) {
+    Json request = new Json().set("resource", Checks.resource(resource));
     Json state =
-        read("Get", new Json().set("resource", Checks.resource(resource))).message("state");
+        context.read("Get", request, new Deadline(context.cluster.timeout)).message("state");
     var leases = state.messages("otherLeases");
     if (state.has("lease")) {
       leases.add(0, state.message("lease"));
@@ -93,14 +90,16 @@ public final class Leasehold implements AutoCloseable {
    * at a time, so a longer list is not a snapshot. It needs the permission {@code inspect}.
    *
    * @throws UnavailableException without a definite response
+   * @throws CancellationException if the thread is interrupted
    */
   public List<ResourceStatus> list(String prefix) {
     Checks.text("the prefix", prefix, 0, 256);
     var resources = new ArrayList<ResourceStatus>();
+    var deadline = new Deadline(context.cluster.timeout);
     String next = "";
     do {
       Json request = new Json().set("prefix", prefix).set("pageSize", 1_000);
-      Json page = read("List", request.set("pageToken", next));
+      Json page = context.read("List", request.set("pageToken", next), deadline);
       page.messages("resources").forEach(state -> resources.add(Results.status(state)));
       next = page.text("nextPageToken");
     } while (!next.isEmpty());
@@ -119,14 +118,14 @@ public final class Leasehold implements AutoCloseable {
   public Stats stats() {
     long now = Clock.now();
     var held =
-        renewer.claims().stream()
+        context.own.all().stream()
             .filter(Claim::isInUse)
             .mapToLong(claim -> claim.remaining(now))
             .filter(left -> left > 0)
             .summaryStatistics();
     return new Results.StatsRecord(
         (int) held.getCount(),
-        acquisitions.size(),
+        context.acquisitions.size(),
         grants.get(),
         context.losses.get(),
         context.failedRenewals.get(),
@@ -135,34 +134,33 @@ public final class Leasehold implements AutoCloseable {
   }
 
   /**
-   * Abandons all leases, and makes all other calls fail with the reason {@code CLOSED}. It waits
-   * for the cluster's confirmation, but not for your work. So stop the work first.
+   * Sends a stop notice to each lease, ends the waiters, and makes new calls fail with the reason
+   * {@code CLOSED}. It waits for the cluster's confirmation, but not for your work, so the work
+   * itself may call it.
+   *
+   * <p>It frees no resource whose work may still run. A held lease stays valid until you end it,
+   * but its renewals stop at its {@link LeaseRequest#maxHold}, or else after two minutes. The
+   * client's threads and connections end with the last lease, and keep no process alive.
    *
    * @throws UnavailableException without a confirmation; the claims then expire after their ttl
    */
   @Override
-  public synchronized void close() {
-    if (context.isClosed) {
-      return;
-    }
-    context.isClosed = true;
-    long deadline = System.nanoTime() + context.cluster.timeout;
-    acquisitions.forEach(it -> it.calls.abort());
-    renewer.claims().forEach(Claim::close);
-    acquisitions.forEach(it -> Threads.within(deadline - System.nanoTime(), it.ended).join());
-    Failure failure = Canceller.awaitAll(context.canceller.pending(), deadline - System.nanoTime());
-    context.cluster.transport.close();
-    Log.flush();
-    if (failure != null) {
-      String message = "some claims remain until they expire: " + failure.message();
-      throw Failure.unknown(Kind.FAULT, message).toException();
+  public void close() {
+    context.close();
+  }
+
+  /** Abandons all leases. The test kit calls it through reflection, because it is not API. */
+  void abandonAll() {
+    context.own.all().forEach(claim -> claim.end(Claim.Ending.ABANDON));
+    if (context.stopIfDrained(context.cluster.timeout)) {
+      context.cluster.awaitThreads();
     }
   }
 
   private LeaseSet acquire(List<String> resources, Options options) {
     long began = System.nanoTime();
-    var acquisition = new Acquisition(context, renewer, holder, options);
-    acquisitions.add(acquisition);
+    var acquisition = new Acquisition(context, holder, options);
+    context.acquisitions.add(acquisition);
     try {
       List<Claim> claims = acquisition.acquireAll(resources);
       grants.addAndGet(claims.size());
@@ -170,13 +168,9 @@ public final class Leasehold implements AutoCloseable {
       return new LeaseSet(leases, context.cluster.timeout);
     } finally {
       waitTime.updateAndGet(total -> total.plusNanos(System.nanoTime() - began));
-      acquisitions.remove(acquisition);
+      context.acquisitions.remove(acquisition);
       acquisition.ended.complete(true);
     }
-  }
-
-  private Json read(String method, Json request) {
-    return context.read(method, request, context.cluster.timeout, Call::run).response();
   }
 
   private static String defaultHolder() {

@@ -1,29 +1,50 @@
 package leasehold.client;
 
 import java.lang.System.Logger.Level;
-import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.Executor;
+import java.util.ArrayDeque;
+import java.util.Queue;
 
-/** Writes the log on a thread of its own, because a blocked logger must not stop the renewals. */
+/**
+ * Writes the log on a thread of its own, because a blocked logger must not stop the renewals. The
+ * thread exists only while there are lines.
+ */
 final class Log {
-  private static final Executor WRITER = Threads.limited("log", 1);
   private static final long FLUSH_TIMEOUT = 200 * Clock.MILLISECOND;
 
-  private static volatile CompletableFuture<?> lastLine = CompletableFuture.completedFuture(null);
+  /** Further lines are dropped while the logger is blocked. */
+  private static final int LINES_MAX = 100_000;
+
+  private record Line(Level level, String text, Throwable error) {}
+
+  private static final Queue<Line> LINES = new ArrayDeque<>();
+  private static boolean isWriting;
+  private static volatile Thread writer;
 
   private Log() {}
 
-  static synchronized void write(Level level, String line) {
-    var written = new CompletableFuture<Void>();
-    lastLine = written;
-    WRITER.execute(() -> log(level, line, written));
+  static void write(Level level, String text) {
+    write(level, text, null);
   }
 
-  private static void log(Level level, String line, CompletableFuture<Void> written) {
+  static synchronized void write(Level level, String text, Throwable error) {
+    if (LINES.size() < LINES_MAX) {
+      LINES.add(new Line(level, text, error));
+    }
+    resume();
+  }
+
+  /** Starts the thread if there are lines. If it cannot start, they wait for the next call. */
+  static synchronized void resume() {
+    if (isWriting || LINES.isEmpty()) {
+      return;
+    }
     try {
-      System.getLogger("leasehold.client").log(level, line); // Even the lookup can be slow.
-    } finally {
-      written.complete(null);
+      Thread thread = Threads.create("log", Log::drain);
+      thread.start();
+      writer = thread;
+      isWriting = true;
+    } catch (OutOfMemoryError noThread) {
+      // The renewer calls this method at each tick.
     }
   }
 
@@ -31,8 +52,38 @@ final class Log {
    * Waits briefly for the queued lines, because a program often exits as soon as it sees a loss.
    */
   static void flush() {
-    if (!lastLine.isDone()) {
-      Threads.within(FLUSH_TIMEOUT, lastLine).join();
+    flush(FLUSH_TIMEOUT);
+  }
+
+  static void flush(long timeout) {
+    resume();
+    Thread thread = writer;
+    if (thread != null && thread != Thread.currentThread()) {
+      Threads.join(thread, timeout);
     }
+  }
+
+  private static void drain() {
+    for (Line line; (line = take()) != null; ) {
+      try {
+        // Even the lookup of the logger can be slow.
+        System.getLogger("leasehold.client").log(line.level, line.text, line.error);
+      } catch (RuntimeException | Error e) {
+        reportFailure(line, e);
+      }
+    }
+  }
+
+  private static void reportFailure(Line line, Throwable failure) {
+    try {
+      System.err.println("leasehold: " + line.text + " (the logger has failed: " + failure + ")");
+    } catch (OutOfMemoryError e) {
+      // The line is lost, but the thread must go on.
+    }
+  }
+
+  private static synchronized Line take() {
+    isWriting = !LINES.isEmpty();
+    return LINES.poll();
   }
 }

@@ -10,8 +10,9 @@ import java.util.Queue;
 import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.CancellationException;
 import java.util.concurrent.LinkedBlockingQueue;
+import java.util.function.Function;
 import leasehold.client.Failure.Kind;
-import leasehold.client.Transport.Attempt;
+import leasehold.client.Identity.Purpose;
 
 /**
  * Follows the exclusive holder of a resource, such as the leader of an election. One thread at a
@@ -42,10 +43,11 @@ public final class Observer implements AutoCloseable {
   private final ClientContext context;
   private final String resource;
   private final Queue<Optional<Holder>> changes = new ArrayDeque<>();
-  private final CallRunner calls = new CallRunner();
+  private final CallRunner calls = CallRunner.interruptible();
   private BlockingQueue<Json> messages;
   private volatile Attempt watch;
   private Endpoint endpoint;
+  private String clusterId;
   private boolean hasResult;
   private Optional<Holder> last = Optional.empty();
 
@@ -65,12 +67,15 @@ public final class Observer implements AutoCloseable {
    * @throws LeaseholdException for a refusal, and with the reason {@code CLOSED} after a close
    */
   public Optional<Holder> next() {
+    Runnable end = this::close;
+    context.readers.add(end);
     try {
+      context.checkOpen();
       while (changes.isEmpty() || calls.isAborted()) {
         if (watch == null || calls.isAborted()) {
           connect();
         } else if (receive(SILENCE_MAX) != null) {
-          NANOSECONDS.sleep(50 * Clock.MILLISECOND);
+          calls.sleep(50 * Clock.MILLISECOND);
         }
       }
       return changes.remove();
@@ -79,6 +84,8 @@ public final class Observer implements AutoCloseable {
     } catch (UnavailableException e) {
       hasResult = false;
       throw e;
+    } finally {
+      context.readers.remove(end);
     }
   }
 
@@ -98,36 +105,45 @@ public final class Observer implements AutoCloseable {
    */
   private void connect() throws InterruptedException {
     long timeout = context.cluster.timeout;
-    long deadline = System.nanoTime() + timeout;
+    var deadline = new Deadline(timeout);
     Json request = new Json().set("resource", resource);
     for (int faults = 1; ; faults++) {
       // A very short limit would hide the real cause behind a timeout.
-      long limit = max(deadline - System.nanoTime(), timeout / 10);
-      Outcome read =
-          context.read("Get", request, limit, call -> calls.run(call.startingAfter(endpoint)));
+      long limit = max(deadline.left(), timeout / 10);
+      Outcome read = read(request, new Deadline(limit));
       Json lease = read.response().message("state").message("lease");
       endpoint = read.endpoint();
       Failure failure = startWatch(read.response().number("revision"), min(limit, timeout / 3));
       if (failure == null) {
         report(lease.has("token") && follows(lease.text("kind")) ? lease : null);
         return;
-      } else if (deadline - System.nanoTime() <= 0) {
+      } else if (deadline.isOver()) {
         String message = "cannot watch " + resource + ": " + failure.message();
-        throw Failure.notApplied(Kind.FAULT, "UNREACHABLE", message).toException();
+        throw Failure.unreachable(message).toException();
       }
-      NANOSECONDS.sleep(Call.backoff(faults, failure));
+      calls.sleep(Call.backoff(faults, failure));
     }
+  }
+
+  private Outcome read(Json request, Deadline deadline) {
+    Function<String, Call> get =
+        id -> {
+          clusterId = id;
+          return new Call(context.cluster, id, "Get", () -> request, deadline)
+              .startingAfter(endpoint);
+        };
+    return context.cluster.run(Purpose.OBSERVE, deadline, calls, get).orThrow();
   }
 
   /** Returns null once the first message has arrived, which has no events. */
   private Failure startWatch(long revision, long timeout) throws InterruptedException {
     var queue = new LinkedBlockingQueue<Json>();
-    Json request = new Json().set("prefix", resource).set("exact", true);
+    Json request =
+        new Json().set("prefix", resource).set("exact", true).set("afterRevision", revision);
     Attempt attempt =
         context.cluster.transport.stream(
             endpoint,
-            Transport.LEASE_SERVICE + "Watch",
-            request.set("afterRevision", revision),
+            Service.NODES.request("Watch", clusterId, () -> request),
             message -> queue.add(message) && queue.size() < BACKLOG_MAX);
     attempt.outcome.thenRun(() -> queue.add(END));
     messages = queue;

@@ -18,7 +18,6 @@ import java.util.Base64;
 import java.util.regex.Pattern;
 import javax.net.ssl.KeyManager;
 import javax.net.ssl.SSLContext;
-import javax.net.ssl.SSLEngine;
 import javax.net.ssl.TrustManager;
 import javax.net.ssl.TrustManagerFactory;
 import javax.net.ssl.X509ExtendedKeyManager;
@@ -120,7 +119,7 @@ final class Pem {
     }
 
     @Override
-    public String chooseEngineClientAlias(String[] types, Principal[] issuers, SSLEngine engine) {
+    public String chooseClientAlias(String[] types, Principal[] issuers, Socket socket) {
       return "client";
     }
 
@@ -132,11 +131,6 @@ final class Pem {
     @Override
     public PrivateKey getPrivateKey(String alias) {
       return key;
-    }
-
-    @Override
-    public String chooseClientAlias(String[] types, Principal[] issuers, Socket socket) {
-      return null;
     }
 
     @Override

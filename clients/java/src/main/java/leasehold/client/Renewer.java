@@ -6,6 +6,7 @@ import static java.lang.Math.min;
 import java.lang.System.Logger.Level;
 import java.util.ArrayList;
 import java.util.HashMap;
+import java.util.HashSet;
 import java.util.List;
 import java.util.concurrent.TimeUnit;
 import leasehold.client.Failure.Kind;
@@ -43,7 +44,7 @@ final class Renewer {
     }
 
     long dueAt() {
-      return claim.validUntil() - claim.ttl * 2 / 3;
+      return claim.renewAt();
     }
 
     long commitDelay() {
@@ -62,6 +63,10 @@ final class Renewer {
     Batch(Endpoint endpoint, boolean isRetry) {
       this.endpoint = endpoint;
       this.isRetry = isRetry;
+    }
+
+    String clusterId() {
+      return schedules.get(0).claim.clusterId;
     }
 
     Json request() {
@@ -93,10 +98,20 @@ final class Renewer {
   synchronized void add(Claim claim) {
     context.checkOpen();
     if (!isRunning) {
+      Threads threads = context.cluster.threads;
       context.pauses.restart();
-      Threads.UNLIMITED.execute(this::run);
-      isRunning = true;
+      isRunning = threads.keepReserve(true) && threads.tryStart(this::run);
+      if (!isRunning) {
+        threads.keepReserve(false);
+        throw Failure.unreachable("this process cannot start the threads for a lease")
+            .toException();
+      }
     }
+    if (!context.cluster.identity.addLease(claim.clusterId)) {
+      String message = "the client has left the cluster that granted " + claim;
+      throw Failure.notApplied(Kind.REFUSAL, "OTHER_CLUSTER", message).toException();
+    }
+    context.own.add(claim);
     claim.startCauses(context.pauses.total());
     var schedule = new Schedule(claim);
     schedules.add(schedule);
@@ -108,6 +123,11 @@ final class Renewer {
     return schedules.stream().map(schedule -> schedule.claim).toList();
   }
 
+  /** Lets the thread end at once if no lease is left. */
+  synchronized void wakeUp() {
+    visitBy(0);
+  }
+
   private void visitBy(long instant) {
     if (instant < visitAt) {
       visitAt = instant;
@@ -115,8 +135,13 @@ final class Renewer {
     }
   }
 
+  private void run() {
+    renewUntilIdle();
+    context.stopIfDrained(context.cluster.timeout);
+  }
+
   /** Survives a passing OutOfMemoryError, because the application would otherwise get no notice. */
-  private synchronized void run() {
+  private synchronized void renewUntilIdle() {
     Throwable failure = null;
     while (!schedules.isEmpty()) {
       try {
@@ -130,16 +155,23 @@ final class Renewer {
           visit(now);
         }
         // Each wait releases the lock, so that responses are applied.
-        TimeUnit.NANOSECONDS.timedWait(this, max(visitAt - Clock.now(), 1));
+        if (!schedules.isEmpty()) {
+          TimeUnit.NANOSECONDS.timedWait(this, max(visitAt - Clock.now(), 1));
+        }
       } catch (Throwable e) {
         failure = e;
       }
     }
     isRunning = false;
+    context.cluster.threads.keepReserve(false);
   }
 
   private void visit(long now) {
     long paused = context.pauses.total();
+    Log.resume();
+    if (Shutdown.hasBegun()) {
+      schedules.forEach(schedule -> schedule.claim.stopIfWorkerExits());
+    }
     schedules.removeIf(schedule -> schedule.claim.nextTransition(now) == Clock.NEVER);
     List<Batch> batches = batch(now);
     long next = now + Pauses.TICK;
@@ -149,11 +181,12 @@ final class Renewer {
     }
     visitAt = next;
     for (Batch batch : batches) {
-      String path = Transport.LEASE_SERVICE + "Renew";
+      // All valid leases belong to the client's cluster, because it cannot switch while it has one.
+      var request = Service.NODES.request("Renew", batch.clusterId(), batch::request);
       context
           .cluster
           .transport
-          .post(batch.endpoint, Lane.RENEWAL, path, batch::request, batch.limit)
+          .post(batch.endpoint, Lane.IMMEDIATE, request, batch.limit)
           .outcome
           .thenAccept(outcome -> onOutcome(batch, outcome, paused));
     }
@@ -165,6 +198,7 @@ final class Renewer {
     if (schedules.stream().noneMatch(it -> it.sendAt <= now && it.claim.isRenewable(now))) {
       return batches;
     }
+    var silent = new HashSet<Endpoint>();
     var byPreviousEndpoint = new HashMap<Endpoint, Batch>();
     for (Schedule schedule : schedules) {
       Claim claim = schedule.claim;
@@ -176,8 +210,11 @@ final class Renewer {
       long delay = isRetry ? 0 : max(min(schedule.commitDelay(), schedule.dueAt() - now), 0);
       Endpoint previous = isRetry ? schedule.batch.endpoint : null;
       if (isRetry && !schedule.hasFailed) {
-        claim.recordFailedRenewal(previous, Failure.silence(previous, timeout));
-        context.cluster.transport.connections.discard();
+        Failure silence = Failure.silence(previous, timeout);
+        claim.recordFailedRenewal(previous, silence);
+        if (silent.add(previous)) {
+          context.cluster.recordFault(previous, claim.clusterId, silence);
+        }
       }
       Batch batch = byPreviousEndpoint.get(previous);
       if (batch == null || batch.schedules.size() == BATCH_MAX) {
@@ -199,6 +236,9 @@ final class Renewer {
   private synchronized void onOutcome(Batch batch, Outcome outcome, long pausedBeforeSending) {
     List<Json> results =
         outcome.failure() == null ? outcome.response().messages("results") : List.of();
+    if (outcome.failure() != null) {
+      context.cluster.recordFault(batch.endpoint, batch.clusterId(), outcome.failure());
+    }
     long now = Clock.now();
     long next = Clock.NEVER;
     long backoff = 0;

@@ -3,6 +3,7 @@ package leasehold.client;
 import java.util.List;
 import java.util.Objects;
 import java.util.Optional;
+import java.util.concurrent.CancellationException;
 import java.util.function.Supplier;
 
 /**
@@ -16,8 +17,11 @@ import java.util.function.Supplier;
  * }</pre>
  */
 public final class Store implements AutoCloseable {
+  private interface Read<T> {
+    T run(Supplier<Json> scope, Deadline deadline, CallRunner runner);
+  }
+
   private final StoreCalls calls;
-  private final String clusterId;
 
   /**
    * Checks the settings, and reads the files that they name. The client connects at its first use.
@@ -26,7 +30,6 @@ public final class Store implements AutoCloseable {
    */
   public Store(ClientConfig config) {
     calls = new StoreCalls(config);
-    clusterId = config.clusterId;
   }
 
   /** Creates a client with {@link ClientConfig#fromEnv()}. */
@@ -60,13 +63,17 @@ public final class Store implements AutoCloseable {
   }
 
   /**
-   * Reads a key without a lease. If a write depends on the value, use {@link FencedStore#get},
-   * because an earlier holder can still change the value after this read.
+   * Reads a key. If this process holds the resource, by a lease of any client or under {@code
+   * leasehold lock}, the read is fenced like {@link FencedStore#get}. If the store refuses that
+   * token, the read is repeated without it, and the lease is not affected.
+   *
+   * <p>If a write depends on the value, prefer {@link FencedStore#get}, which reports a loss.
    *
    * @throws UnavailableException without a definite response
+   * @throws CancellationException if the thread is interrupted, and the read is not fenced
    */
   public Optional<Entry> get(String resource, String key) {
-    return calls.get(scope(resource), key);
+    return read(resource, (scope, deadline, runner) -> calls.get(scope, key, deadline, runner));
   }
 
   /**
@@ -74,17 +81,34 @@ public final class Store implements AutoCloseable {
    * keys or 3 MiB at a time, so a longer list is not a snapshot.
    */
   public List<Entry> list(String resource, String prefix) {
-    return calls.list(scope(resource), prefix);
+    return read(resource, (scope, deadline, runner) -> calls.list(scope, prefix, deadline, runner));
   }
 
-  /** Makes all calls fail with the reason {@code CLOSED}. */
+  /**
+   * Ends the threads and connections, and makes calls fail with the reason {@code CLOSED}. Only the
+   * handles of {@link #fenced(Lease)} still work, so that running work can save its state.
+   */
   @Override
   public void close() {
-    calls.stores.transport.close();
+    calls.close();
   }
 
-  private Supplier<Json> scope(String resource) {
+  private <T> T read(String resource, Read<T> read) {
     Checks.resource(resource);
-    return () -> new Json().set("resource", resource).set("clusterId", clusterId);
+    calls.checkOpen();
+    var deadline = new Deadline(calls.timeout);
+    List<Grant> grants = HeldLeases.grants(resource).stream().filter(calls::accepts).toList();
+    // A stop notice interrupts the thread, and must not end a read under its lease.
+    var runner = grants.isEmpty() ? CallRunner.interruptible() : CallRunner.uninterruptible();
+    for (Grant grant : grants) {
+      try {
+        return read.run(() -> calls.scope(grant), deadline, runner);
+      } catch (UnavailableException e) {
+        throw e;
+      } catch (LeaseholdException refused) {
+        // The token is stale, or belongs to the cluster of another store.
+      }
+    }
+    return read.run(() -> calls.scope(resource), deadline, runner);
   }
 }

@@ -1,60 +1,77 @@
 package leasehold.client;
 
 import java.util.ArrayList;
+import java.util.Base64;
+import java.util.HexFormat;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.concurrent.ConcurrentHashMap;
-import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.IntPredicate;
 import java.util.function.Supplier;
 import leasehold.client.Failure.Kind;
-import leasehold.client.Transport.Attempt;
-import leasehold.client.Transport.Lane;
+import leasehold.client.Identity.Purpose;
 
 /** Calls the stores. {@code scope} builds the fields with the resource and the token. */
 final class StoreCalls {
-  private static final String SERVICE = "/leasehold.store.v1.StoreService/";
-
   /**
    * The end of a call.
    *
    * @param unsettled the number of attempts that have had an effect, or may still have one
-   * @param timeLeft the unused part of the timeout, in nanoseconds
    */
-  record Result(Outcome outcome, int unsettled, long timeLeft) {}
+  record Result(Outcome outcome, int unsettled) {}
 
-  final Cluster stores;
+  final long timeout;
 
   /** The queues for writes without a sequence number. A queue exists only while it has writes. */
   final Map<String, UnnumberedWriter.Queue> queues = new ConcurrentHashMap<>();
 
-  /** All stores must share this database, because each database has its own high-water marks. */
-  private final AtomicReference<String> databaseId = new AtomicReference<>();
+  private final String clusterId;
+  private Cluster stores;
+  private boolean isClosed;
+  private int callsUnderLeases;
 
   StoreCalls(ClientConfig config) {
-    stores = new Cluster(config, config.stores, "LEASEHOLD_STORE");
+    stores = Cluster.of(Service.STORES, config);
+    timeout = config.timeout;
+    clusterId = config.clusterId;
   }
 
-  Optional<Entry> get(Supplier<Json> scope, String key) {
+  /** Returns the fields of a request without a token. */
+  Json scope(String resource) {
+    return new Json().set("resource", resource).set("clusterId", clusterId);
+  }
+
+  /** Returns the fields of a fenced request. */
+  Json scope(Grant grant) {
+    return scope(grant.fencedAs())
+        .set("token", grant.token())
+        .set("clusterId", grant.clusterId.isEmpty() ? clusterId : grant.clusterId)
+        .set("proof", Base64.getEncoder().encodeToString(HexFormat.of().parseHex(grant.proof)));
+  }
+
+  /** Returns whether the configured cluster id allows this grant. */
+  boolean accepts(Grant grant) {
+    return clusterId.isEmpty() || grant.clusterId.isEmpty() || clusterId.equals(grant.clusterId);
+  }
+
+  Optional<Entry> get(Supplier<Json> scope, String key, Deadline deadline, CallRunner runner) {
     Checks.key(key);
-    Json response = read("Get", () -> scope.get().set("key", key));
+    Json response = read("Get", () -> scope.get().set("key", key), deadline, runner);
     return response.has("entry")
         ? Optional.of(Results.entry(response.message("entry")))
         : Optional.empty();
   }
 
-  List<Entry> list(Supplier<Json> scope, String prefix) {
+  List<Entry> list(Supplier<Json> scope, String prefix, Deadline deadline, CallRunner runner) {
     Checks.text("the prefix", prefix, 0, 1_024);
     var entries = new ArrayList<Entry>();
     String next = "";
     do {
       String token = next;
-      Json page =
-          read(
-              "List",
-              () ->
-                  scope.get().set("prefix", prefix).set("pageSize", 1_000).set("pageToken", token));
+      Supplier<Json> request =
+          () -> scope.get().set("prefix", prefix).set("pageSize", 1_000).set("pageToken", token);
+      Json page = read("List", request, deadline, runner);
       page.messages("entries").forEach(entry -> entries.add(Results.entry(entry)));
       next = page.text("nextPageToken");
     } while (!next.isEmpty());
@@ -62,61 +79,109 @@ final class StoreCalls {
   }
 
   /** {@code mayRetry} gets the number of attempts that may have had an effect. */
-  Result send(String method, Supplier<Json> request, long timeout, IntPredicate mayRetry) {
-    for (boolean isFirst = true; ; isFirst = false) {
-      String id = databaseId();
-      Supplier<Json> withId = () -> request.get().set("databaseId", id);
-      var call = new Call(stores, SERVICE + method, withId, timeout);
-      Outcome outcome = call.retryingIf(mayRetry).start().outcome.join();
-      Failure failure = outcome.failure();
-      // If all stores have a new database, it was restored, and its floor refuses the old tokens.
-      boolean isRestored =
-          failure != null && failure.kind() == Kind.REJECTION && failure.is("WRONG_DATABASE");
-      if (isRestored) {
-        databaseId.compareAndSet(id, null);
-      }
-      if (!isRestored || !isFirst || call.unsettled() > 0) {
-        return new Result(outcome, call.unsettled(), call.timeLeft());
-      }
+  Result write(Supplier<Json> request, Deadline deadline, IntPredicate mayRetry) {
+    return send("Write", request, deadline, CallRunner.uninterruptible(), mayRetry);
+  }
+
+  /**
+   * Returns the deadline of a write that has waited for earlier ones. That wait counts only if a
+   * fault has ended one of them, so that a long queue is no error. The arguments are nanoTimes.
+   */
+  Deadline deadlineAfterTurn(long calledAt, long failedAt) {
+    var deadline =
+        new Deadline(timeout - (failedAt - calledAt > 0 ? System.nanoTime() - calledAt : 0));
+    if (!allowsWrite(deadline)) {
+      String message = "the write was not sent, because an earlier one got no definite answer";
+      throw Failure.unreachable(message).toException();
+    }
+    return deadline;
+  }
+
+  /** No write is sent in the last tenth, because a timeout would make its outcome unknown. */
+  boolean allowsWrite(Deadline deadline) {
+    return deadline.left() > timeout / 10;
+  }
+
+  synchronized void checkOpen() {
+    if (isClosed) {
+      throw Failure.CLOSED.toException();
     }
   }
 
-  private Json read(String method, Supplier<Json> request) {
-    return send(method, request, stores.timeout, unsettled -> true).outcome().orThrow().response();
-  }
-
-  /** At first, it compares the databases of all stores that respond. */
-  private String databaseId() {
-    String known = databaseId.get();
-    if (known != null) {
-      return known;
-    }
-    Json request = new Json().set("onlyDatabaseId", true);
-    Call status = new Call(stores, SERVICE + "Status", () -> request, stores.timeout);
-    Outcome first = status.run();
-    String found = idIn(first);
-    var others =
-        stores.endpoints.stream()
-            .filter(store -> store != first.endpoint())
-            .map(
-                store ->
-                    stores.transport.post(
-                        store, Lane.CALL, SERVICE + "Status", () -> request, Clock.SECOND))
-            .toList();
-    for (Attempt attempt : others) {
-      Outcome other = attempt.outcome.join();
-      if (other.failure() == null && !idIn(other).equals(found)) {
-        String message =
-            "%s and %s have different databases, which do not fence each other; list only stores of"
-                + " one database";
-        throw new LeaseholdException(
-            "WRONG_DATABASE", message.formatted(first.endpoint(), other.endpoint()), Map.of());
+  /**
+   * Runs calls under a lease. They work after {@link #close}, because a framework may close the
+   * store while the work still saves its state. No thread or connection outlives them then.
+   */
+  <T> T underLease(Supplier<T> calls) {
+    synchronized (this) {
+      if (callsUnderLeases++ == 0 && isClosed) {
+        stores = stores.reopen();
       }
     }
-    return databaseId.updateAndGet(earlier -> earlier == null ? found : earlier);
+    try {
+      return calls.get();
+    } finally {
+      update(-1, false);
+    }
   }
 
-  private static String idIn(Outcome status) {
-    return Long.toUnsignedString(status.response().number("databaseId"));
+  void close() {
+    update(0, true);
+  }
+
+  private void update(int calls, boolean closes) {
+    Cluster unused;
+    synchronized (this) {
+      callsUnderLeases += calls;
+      isClosed |= closes;
+      unused = isClosed && callsUnderLeases == 0 ? stores : null;
+    }
+    if (unused != null) {
+      unused.close();
+      unused.awaitThreads();
+    }
+  }
+
+  private synchronized Cluster stores() {
+    return stores;
+  }
+
+  private Json read(String method, Supplier<Json> request, Deadline deadline, CallRunner runner) {
+    return send(method, request, deadline, runner, unsettled -> true)
+        .outcome()
+        .orThrow()
+        .response();
+  }
+
+  /** After a restore, the call goes on with the new database. Its floor refuses the old tokens. */
+  private Result send(
+      String method,
+      Supplier<Json> request,
+      Deadline deadline,
+      CallRunner runner,
+      IntPredicate mayRetry) {
+    Cluster cluster = stores();
+    int unsettled = 0;
+    try {
+      while (true) {
+        int earlier = unsettled;
+        String id = cluster.awaitId(Purpose.READ, deadline, runner);
+        Call call = new Call(cluster, id, method, request, deadline);
+        Outcome outcome = runner.await(call.retryingIf(open -> mayRetry.test(earlier + open)));
+        unsettled += call.unsettled();
+        if (outcome.failure() == null || !outcome.failure().isConflict()) {
+          return new Result(outcome, unsettled);
+        } else if (!mayRetry.test(unsettled)) {
+          throw Failure.unreachable(outcome.failure().message()).toException();
+        }
+        cluster.pauseAfterConflict(outcome.failure().message(), deadline, runner);
+      }
+    } catch (LeaseholdException e) {
+      boolean isFault = e instanceof UnavailableException;
+      String reason = isFault && unsettled > 0 ? "OUTCOME_UNKNOWN" : e.reason();
+      Kind kind = isFault ? Kind.FAULT : Kind.REFUSAL;
+      var failure = new Failure(kind, reason, e.getMessage(), e.metadata(), unsettled > 0, 0);
+      return new Result(new Outcome(null, failure), unsettled);
+    }
   }
 }

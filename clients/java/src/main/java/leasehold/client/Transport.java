@@ -1,35 +1,21 @@
 package leasehold.client;
 
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.io.ByteArrayOutputStream;
 import java.io.IOException;
-import java.net.ConnectException;
-import java.net.http.HttpConnectTimeoutException;
-import java.net.http.HttpRequest;
-import java.net.http.HttpRequest.BodyPublishers;
-import java.net.http.HttpResponse;
-import java.net.http.HttpResponse.BodyHandler;
-import java.net.http.HttpResponse.BodyHandlers;
-import java.net.http.HttpResponse.BodySubscribers;
-import java.nio.channels.UnresolvedAddressException;
-import java.nio.charset.StandardCharsets;
 import java.security.cert.CertificateException;
+import java.util.ArrayList;
+import java.util.List;
 import java.util.Set;
-import java.util.concurrent.Callable;
-import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
-import java.util.concurrent.ExecutionException;
-import java.util.concurrent.Future;
-import java.util.concurrent.FutureTask;
-import java.util.function.Consumer;
 import java.util.function.Predicate;
 import java.util.function.Supplier;
 import leasehold.client.Failure.Kind;
 
-/**
- * Sends single attempts over HTTP/JSON. Each blocks one of the library's threads in {@code send},
- * because {@code sendAsync} completes in the common pool, which the application may keep busy.
- */
+/** Sends single attempts over HTTP/JSON. Each blocks one of the client's threads. */
 final class Transport {
-  static final String LEASE_SERVICE = "/leasehold.lease.v1.LeaseService/";
+  private static final int BODY_MAX = 64 << 20;
 
   private static final String CERTIFICATE_HINT =
       "; check that the servers trust the certificate in LEASEHOLD_CERT, and that it is not"
@@ -39,40 +25,23 @@ final class Transport {
   enum Lane {
     /** Each endpoint has a limit. */
     CALL,
-    /** A first or second poll. They are paced, because each may need a new connection. */
+    /** A poll that may need a new connection. These are paced. */
     NEW_WAIT,
-    WAIT,
-    RENEWAL
+    /** Renewals, surveys, watches and later polls never wait for other requests. */
+    IMMEDIATE
   }
 
-  /** One request. Completing its outcome from outside closes its connection. */
-  static final class Attempt {
-    final Endpoint endpoint;
-    final CompletableFuture<Outcome> outcome = new CompletableFuture<>();
-
-    /** A {@link System#nanoTime}. It moves forward when the attempt leaves its endpoint's queue. */
-    volatile long startedAt = System.nanoTime();
-
-    volatile boolean isQueued = true;
-
-    private Attempt(Endpoint endpoint) {
-      this.endpoint = endpoint;
-    }
-
-    void fail(Failure failure) {
-      outcome.complete(new Outcome(endpoint, failure));
-    }
-
-    void abort() {
-      fail(Failure.CLOSED);
-    }
-  }
+  /**
+   * What an attempt sends.
+   *
+   * @param clusterId if it is not empty, only the nodes of this cluster accept the request
+   * @param message builds the message just before it is sent
+   */
+  record Request(String path, String clusterId, Supplier<Json> message) {}
 
   final Credentials credentials;
-  final Connections connections = new Connections();
-
-  /** If it is not empty, only the nodes of this cluster accept a request. */
-  volatile String clusterId = "";
+  final Threads threads = new Threads();
+  final Connections connections = new Connections(threads);
 
   private final Set<Attempt> open = ConcurrentHashMap.newKeySet();
   private volatile boolean isClosed;
@@ -82,143 +51,172 @@ final class Transport {
   }
 
   /** Starts a unary call. The server's timeout is {@code limit}, and ours is 1 s longer. */
-  Attempt post(Endpoint endpoint, Lane lane, String path, Supplier<Json> request, long limit) {
-    Attempt attempt =
-        start(
-            new Attempt(endpoint),
-            lane,
-            () -> {
-              var post =
-                  HttpRequest.newBuilder(endpoint.uri.resolve(path))
-                      .header("Content-Type", "application/json")
-                      .header("Connect-Timeout-Ms", "" + Math.max(limit / Clock.MILLISECOND, 1))
-                      .POST(BodyPublishers.ofByteArray(request.get().toBytes()));
-              return send(endpoint, lane, post, BodyHandlers.ofString(StandardCharsets.UTF_8));
-            });
-    // HttpRequest.timeout would not cover the body.
-    long timeout = limit + Clock.SECOND;
-    Future<?> timer =
-        Threads.after(timeout, () -> attempt.fail(Failure.silence(endpoint, timeout)));
-    attempt.outcome.thenRun(() -> timer.cancel(false));
-    return attempt;
+  Attempt post(Endpoint endpoint, Lane lane, Request request, long limit) {
+    var attempt = new Attempt(endpoint);
+    return start(attempt, lane, () -> send(attempt, request, limit, null));
   }
 
   /** Starts a stream without a timeout. The receiver must not block, and returns false to stop. */
-  Attempt stream(Endpoint endpoint, String path, Json request, Predicate<Json> receiver) {
+  Attempt stream(Endpoint endpoint, Request request, Predicate<Json> receiver) {
     var attempt = new Attempt(endpoint);
-    Consumer<Json> untilStopped =
-        message -> {
-          if (!attempt.outcome.isDone() && !receiver.test(message)) {
-            attempt.abort();
-          }
-        };
-    BodyHandler<String> handler =
-        head -> {
-          var envelopes = new Envelopes(untilStopped);
-          return head.statusCode() != 200
-              ? BodySubscribers.ofString(StandardCharsets.UTF_8)
-              : BodySubscribers.mapping(
-                  BodySubscribers.ofByteArrayConsumer(chunk -> chunk.ifPresent(envelopes::add)),
-                  end -> "{}");
-        };
-    var post =
-        HttpRequest.newBuilder(endpoint.uri.resolve(path))
-            .header("Content-Type", "application/connect+json")
-            .POST(BodyPublishers.ofByteArray(Envelopes.wrap(request.toBytes())));
-    return start(attempt, Lane.WAIT, () -> send(endpoint, Lane.WAIT, post, handler));
+    var envelopes =
+        new Envelopes(
+            message -> {
+              if (!attempt.outcome.isDone() && !receiver.test(message)) {
+                attempt.abort();
+              }
+            });
+    return start(attempt, Lane.IMMEDIATE, () -> send(attempt, request, 0, envelopes));
   }
 
+  /** Ends all attempts and connections, and lets the threads end. */
   void close() {
     isClosed = true;
     open.forEach(Attempt::abort);
     connections.close();
+    threads.shutDown();
   }
 
-  private Attempt start(Attempt attempt, Lane lane, Callable<Outcome> send) {
-    Endpoint endpoint = attempt.endpoint;
-    Callable<Outcome> work =
+  private Attempt start(Attempt attempt, Lane lane, Supplier<Outcome> send) {
+    Runnable task =
         () -> {
           attempt.startedAt = System.nanoTime();
           attempt.isQueued = false;
-          return send.call();
-        };
-    var task =
-        new FutureTask<>(work) {
-          @Override
-          protected void done() {
-            try {
-              if (!isCancelled()) {
-                attempt.outcome.complete(get());
-              }
-            } catch (ExecutionException | InterruptedException e) {
-              attempt.fail(Failure.unknown(Kind.FAULT, endpoint + ": " + e.getMessage()));
+          try {
+            if (!attempt.outcome.isDone()) {
+              attempt.outcome.complete(send.get());
             }
+          } catch (RuntimeException | Error e) {
+            attempt.fail(Failure.unknown(Kind.FAULT, attempt.endpoint + ": " + e));
           }
         };
     open.add(attempt);
-    attempt.outcome.thenRun(
-        () -> {
-          open.remove(attempt);
-          task.cancel(true);
-        });
+    attempt.outcome.thenRun(() -> open.remove(attempt));
     if (isClosed) {
       attempt.abort();
-    } else if (lane == Lane.NEW_WAIT) {
-      endpoint.newWaits.submit(
-          () -> {
-            Threads.UNLIMITED.execute(task);
-            // A poll that waits has no response, so its permit lasts as long as a slow handshake.
-            return Threads.within(
-                credentials.usesTls() ? Clock.SECOND : Clock.SECOND / 20, attempt.outcome);
-          });
+    } else if (lane == Lane.IMMEDIATE) {
+      run(attempt, task);
     } else {
-      (lane == Lane.CALL ? endpoint.calls : Threads.UNLIMITED).execute(task);
+      // A poll that waits has no response, so its permit lasts as long as a slow handshake.
+      long handshake = credentials.usesTls() ? Clock.SECOND : Clock.SECOND / 20;
+      (lane == Lane.CALL ? attempt.endpoint.calls : attempt.endpoint.newWaits)
+          .submit(
+              attempt.outcome,
+              () -> {
+                run(attempt, task);
+                return lane == Lane.CALL
+                    ? attempt.outcome
+                    : threads.within(handshake, attempt.outcome);
+              });
     }
     return attempt;
   }
 
+  private void run(Attempt attempt, Runnable task) {
+    if (!attempt.outcome.isDone() && !threads.tryStart(task)) {
+      String message = "this process cannot start a thread for a request to " + attempt.endpoint;
+      attempt.fail(Failure.unreachable(message));
+    }
+  }
+
   /** Sends a request, and sends it again if the server refuses a token that was since rotated. */
-  private Outcome send(
-      Endpoint endpoint, Lane lane, HttpRequest.Builder request, BodyHandler<String> handler)
-      throws InterruptedException {
-    credentials.reloadSoon();
+  private Outcome send(Attempt attempt, Request request, long limit, Envelopes stream) {
+    credentials.reloadSoon(threads);
     String bearer = credentials.bearer();
-    if (!bearer.isEmpty()) {
-      request.setHeader("Authorization", "Bearer " + bearer);
-    }
-    if (!clusterId.isEmpty()) {
-      request.setHeader("Leasehold-Cluster-Id", clusterId);
-    }
-    Connections.Pools pools = connections.pools(credentials.tls());
-    long sent = Clock.now();
-    Outcome outcome;
-    try {
-      var response = pools.client(lane == Lane.RENEWAL).send(request.build(), handler);
-      connections.recordResponse(pools);
-      outcome = decode(endpoint, sent, response);
-    } catch (ConnectException | HttpConnectTimeoutException e) {
-      boolean isUnresolved = cause(e, UnresolvedAddressException.class) != null;
-      String message = "cannot " + (isUnresolved ? "resolve " : "connect to ") + endpoint;
-      return new Outcome(endpoint, Failure.notApplied(Kind.FAULT, "UNREACHABLE", message));
-    } catch (IOException e) {
-      outcome = new Outcome(endpoint, broken(endpoint, e));
-      connections.recordBreak(pools, outcome.failure());
-    }
+    Outcome outcome = exchange(attempt, request, bearer, limit, stream);
     if (outcome.failure() == null || outcome.failure().kind() == Kind.REFUSAL) {
-      endpoint.answeredAt = System.nanoTime();
+      attempt.endpoint.answeredAt = System.nanoTime();
     } else if (outcome.failure().is("NOT_AUTHENTICATED")) {
       credentials.reload();
       if (!credentials.bearer().equals(bearer)) {
-        return send(endpoint, lane, request, handler);
+        return send(attempt, request, limit, stream);
       }
     }
     return outcome;
   }
 
-  private static Outcome decode(Endpoint endpoint, long sent, HttpResponse<String> response) {
-    int status = response.statusCode();
+  /** {@code stream} is null for a unary call. */
+  private Outcome exchange(
+      Attempt attempt, Request request, String bearer, long limit, Envelopes stream) {
+    Endpoint endpoint = attempt.endpoint;
+    Connection connection = null;
+    boolean hasConnected = false;
+    boolean isSent = false;
     try {
-      Json body = Json.parse(response.body());
+      connection = connections.take(endpoint, credentials.tls());
+      attempt.attach(connection);
+      hasConnected = connection.isConnected();
+      if (!hasConnected) {
+        startTimer(attempt, limit);
+        connection.connect();
+        hasConnected = true;
+        connection.open(credentials.usesTls());
+      }
+      startTimer(attempt, limit);
+      byte[] message = request.message.get().toBytes();
+      long sent = Clock.now();
+      isSent = true;
+      int status =
+          connection.post(
+              request.path,
+              headers(request, bearer, limit, stream != null),
+              stream == null ? message : Envelopes.wrap(message));
+      connections.recordResponse(connection);
+      boolean isStreaming = stream != null && status == 200;
+      var body = new ByteArrayOutputStream();
+      connection.readBody(isStreaming ? stream::add : piece -> collect(piece, body));
+      if (attempt.detach()) {
+        connections.put(connection);
+      }
+      return decode(endpoint, sent, status, isStreaming ? "{}" : body.toString(UTF_8));
+    } catch (IOException e) {
+      if (attempt.outcome.isDone()) {
+        return attempt.outcome.join();
+      } else if (!hasConnected) {
+        String message = "cannot connect to " + endpoint + ": " + e.getMessage();
+        return new Outcome(endpoint, Failure.unreachable(message));
+      }
+      Failure failure = broken(endpoint, e, isSent);
+      connections.recordBreak(connection, failure);
+      return new Outcome(endpoint, failure);
+    }
+  }
+
+  /** It restarts after the handshake, because the server's timeout starts with the request. */
+  private void startTimer(Attempt attempt, long limit) {
+    long timeout = limit + Clock.SECOND;
+    if (limit > 0) {
+      attempt.setTimer(
+          threads.after(timeout, () -> attempt.fail(Failure.silence(attempt.endpoint, timeout))));
+    }
+  }
+
+  private static List<String> headers(
+      Request request, String bearer, long limit, boolean isStream) {
+    var headers = new ArrayList<String>();
+    headers.add("Content-Type: application/" + (isStream ? "connect+json" : "json"));
+    if (!isStream) {
+      headers.add("Connect-Timeout-Ms: " + Math.max(limit / Clock.MILLISECOND, 1));
+    }
+    if (!bearer.isEmpty()) {
+      headers.add("Authorization: Bearer " + bearer);
+    }
+    if (!request.clusterId.isEmpty()) {
+      headers.add("Leasehold-Cluster-Id: " + request.clusterId);
+    }
+    return headers;
+  }
+
+  private static void collect(byte[] piece, ByteArrayOutputStream body) {
+    if (body.size() > BODY_MAX) {
+      throw new IllegalStateException("the response is longer than 64 MiB");
+    }
+    body.writeBytes(piece);
+  }
+
+  private static Outcome decode(Endpoint endpoint, long sent, int status, String text) {
+    try {
+      Json body = Json.parse(text);
       if (status == 200) {
         return new Outcome(endpoint, sent, body, null);
       } else if (body.has("code")) {
@@ -231,9 +229,9 @@ final class Transport {
     return new Outcome(endpoint, Failure.unknown(Kind.FAULT, message));
   }
 
-  private Failure broken(Endpoint endpoint, IOException e) {
+  private Failure broken(Endpoint endpoint, IOException e, boolean isSent) {
     String message = endpoint + ": " + (e.getMessage() == null ? e : e.getMessage());
-    if (cause(e, CertificateException.class) != null) {
+    if (isCausedBy(e, CertificateException.class)) {
       // At first this is a wrong setting. Later it is an outage, for example during a rotation.
       return Failure.notApplied(
           connections.hasResponded() ? Kind.FAULT : Kind.REJECTION,
@@ -242,8 +240,6 @@ final class Transport {
     }
     if (message.matches("(?s).*fatal alert: .*(certificate|unknown_ca).*")) {
       return Failure.notApplied(Kind.FAULT, "BAD_CERTIFICATE", message + CERTIFICATE_HINT);
-    } else if (message.contains("selector")) {
-      connections.discard(); // An OutOfMemoryError can end the thread of an HttpClient.
     }
     // A server's TLS alert is lost if the client sees the closed connection first.
     if (!credentials.usesTls()) {
@@ -251,10 +247,10 @@ final class Transport {
     } else if (!connections.hasResponded()) {
       message += CERTIFICATE_HINT + "; if the server does not use TLS, unset LEASEHOLD_CA";
     }
-    return Failure.unknown(Kind.FAULT, message);
+    return isSent ? Failure.unknown(Kind.FAULT, message) : Failure.unreachable(message);
   }
 
-  private static Throwable cause(Throwable error, Class<? extends Throwable> type) {
-    return error == null || type.isInstance(error) ? error : cause(error.getCause(), type);
+  private static boolean isCausedBy(Throwable error, Class<? extends Throwable> type) {
+    return error != null && (type.isInstance(error) || isCausedBy(error.getCause(), type));
   }
 }

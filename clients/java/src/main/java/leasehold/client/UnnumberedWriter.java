@@ -4,7 +4,6 @@ import java.util.concurrent.atomic.AtomicLong;
 import java.util.concurrent.locks.ReentrantLock;
 import java.util.function.IntPredicate;
 import java.util.function.Supplier;
-import leasehold.client.Failure.Kind;
 import leasehold.client.StoreCalls.Result;
 
 /**
@@ -57,14 +56,8 @@ final class UnnumberedWriter {
     queue.turn.lock();
     try {
       observe(queue.revision);
-      // The wait for the turn counts only in an outage, so that a long queue is no error.
-      long waited = queue.failedAt - calledAt > 0 ? System.nanoTime() - calledAt : 0;
-      long timeout = calls.stores.timeout - waited;
-      if (!isEnough(timeout)) {
-        String message = "the write was not sent, because an earlier one got no definite answer";
-        throw Failure.notApplied(Kind.FAULT, "UNREACHABLE", message).toException();
-      }
-      return sendWithin(queue, timeout, request, mayRetry);
+      return sendWithin(
+          queue, calls.deadlineAfterTurn(calledAt, queue.failedAt), request, mayRetry);
     } finally {
       queue.revision = revision.get();
       queue.turn.unlock();
@@ -74,35 +67,24 @@ final class UnnumberedWriter {
 
   /** Sends the write again after each CONCURRENT_WRITE, until the timeout has passed. */
   private Result sendWithin(
-      Queue queue, long timeout, Supplier<Json> request, IntPredicate mayRetry) {
+      Queue queue, Deadline deadline, Supplier<Json> request, IntPredicate mayRetry) {
     for (int unsettled = 0; ; ) {
       long since = revision.get();
-      Result result;
-      try {
-        result =
-            calls.send(
-                "Write", () -> request.get().set("unchangedSince", since), timeout, mayRetry);
-      } catch (UnavailableException e) {
-        queue.failedAt = System.nanoTime();
-        throw e;
-      }
+      Result result =
+          calls.write(() -> request.get().set("unchangedSince", since), deadline, mayRetry);
       unsettled += result.unsettled();
-      timeout = result.timeLeft();
       Failure failure = result.outcome().failure();
       if (failure == null) {
         observe(result.outcome().response().number("revision"));
       } else if (failure.isFault()) {
         queue.failedAt = System.nanoTime();
-      } else if (failure.is("CONCURRENT_WRITE") && isEnough(timeout) && mayRetry.test(unsettled)) {
+      } else if (failure.is("CONCURRENT_WRITE")
+          && calls.allowsWrite(deadline)
+          && mayRetry.test(unsettled)) {
         observe(Long.parseUnsignedLong(failure.metadata().get("revision")));
         continue;
       }
-      return new Result(result.outcome(), unsettled, timeout);
+      return new Result(result.outcome(), unsettled);
     }
-  }
-
-  /** No write is sent in the last tenth, because a timeout would make its outcome unknown. */
-  private boolean isEnough(long timeLeft) {
-    return timeLeft > calls.stores.timeout / 10;
   }
 }

@@ -6,6 +6,7 @@ import com.google.gson.JsonObject;
 import com.google.gson.JsonParser;
 import java.io.IOException;
 import java.io.UncheckedIOException;
+import java.lang.reflect.Method;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
@@ -147,7 +148,7 @@ public final class TestCluster implements AutoCloseable {
     return acquired.join();
   }
 
-  /** Closes the clients, and ends the servers. */
+  /** Abandons the leases of its clients, closes them, and ends the servers. */
   @Override
   public void close() {
     reconnect(); // The client would otherwise wait for its timeout.
@@ -155,11 +156,24 @@ public final class TestCluster implements AutoCloseable {
         var input = servers.getOutputStream();
         rival;
         client) {
+      abandonLeases(client);
+      abandonLeases(rival);
       input.flush();
     } catch (IOException e) {
       throw new UncheckedIOException(e);
     }
     awaitExit(servers);
+  }
+
+  /** A closed client would renew them, but the test is over, and so is their work. */
+  private static void abandonLeases(Leasehold client) {
+    try {
+      Method method = Leasehold.class.getDeclaredMethod("abandonAll");
+      method.setAccessible(true);
+      method.invoke(client);
+    } catch (ReflectiveOperationException e) {
+      throw new IllegalStateException(e);
+    }
   }
 
   private void forceRelease(String resource, JsonObject state) {
