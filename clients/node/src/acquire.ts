@@ -1,141 +1,184 @@
 import { randomBytes } from "node:crypto";
+import type { CancelTarget } from "./cancellation.js";
 import { HOUR } from "./checks.js";
 import { type AcquireResponse, Claim, type Group } from "./claim.js";
-import { format, monotonic, now, sleep } from "./clock.js";
+import { after, format, monotonic, now } from "./clock.js";
 import type { Context } from "./context.js";
-import { HeldError, LeaseholdError, outcomeUnknown, UnavailableError } from "./errors.js";
+import type { Deadline } from "./deadline.js";
+import { HeldError, LeaseholdError, outcomeUnknown } from "./errors.js";
 import { type AcquireOptions, TTL_DEFAULT } from "./options.js";
+import { Refusal } from "./refusal.js";
 import type { Renewer } from "./renewer.js";
-import {
-  decodeDuration,
-  encodeDuration,
-  type GetResponse,
-  isFault,
-  type RenewResponse,
-  renewalFailure,
-  toError,
-} from "./wire.js";
+import type { Outcome } from "./transport.js";
+import { encodeDuration, isFault, type RenewResponse, renewalFailure, SWITCHED, toError } from "./wire.js";
 
 // The cluster's limits for a waiting claim.
 const WAITING_TTL_MAX = 30_000;
 const WAIT_MAX = 24 * HOUR;
-/** After these refusals, the request id has no claim of this client. */
-const NO_CLAIM = ["ENDED", "WAIT_OVER", "REQUEST_REUSED"];
+const POLL_MIN = 1000;
 
-/** One acquire, of one or more resources. */
+/** One acquire, of one or more resources. One deadline covers all its steps. */
 export class Acquisition {
   readonly #context: Context;
   readonly #renewer: Renewer;
   readonly #options: AcquireOptions;
   readonly #timeout: number;
   readonly #waitEnds: number;
+  readonly #deadline: Deadline;
   #ttl: number;
+  /** Whether an earlier Cancel for the resource was pending during the last Acquire call. */
+  #hasMetCancel = false;
 
   constructor(context: Context, renewer: Renewer, options: AcquireOptions) {
+    const { wait = 0, ttl = TTL_DEFAULT, signal } = options;
     this.#context = context;
     this.#renewer = renewer;
     this.#options = options;
     this.#timeout = context.settings.timeout;
-    this.#waitEnds = monotonic() + (options.wait ?? 0);
-    this.#ttl = options.ttl ?? TTL_DEFAULT;
+    this.#waitEnds = monotonic() + wait;
+    this.#deadline = context.deadline(wait + this.#timeout, signal);
+    this.#ttl = ttl;
   }
 
   /** Acquires the resources in this order. No claim of the result has a stop notice. */
   async acquireAll(resources: string[]): Promise<Claim[]> {
     while (true) {
       const [claims, group]: [Claim[], Group] = [[], { isInterrupted: false }];
-      let isHandedOver = false;
+      let isUsable = false;
       try {
-        for (const resource of resources) claims.push(await this.#acquire(resource, group));
-        await this.#context.survey();
-        this.#options.signal?.throwIfAborted();
-        isHandedOver = claims.every((claim) => claim.handOver());
-        if (isHandedOver) return claims;
+        for (const resource of resources) {
+          const stopWatching = this.#warnAboutOwnLease(resource);
+          claims.push(await this.#acquire(resource, group).finally(stopWatching));
+        }
+        await this.#context.cluster.survey.prepareRenewals(this.#deadline);
+        this.#deadline.throwIfAborted();
+        const time = now();
+        isUsable = claims.every((claim) => claim.isUndisturbed(time));
+        if (isUsable) return claims.map((claim) => claim.handOver(time));
       } finally {
-        if (!isHandedOver) await this.#discard(claims);
+        if (!isUsable) await this.#discard(claims);
       }
       // A lease got a stop notice while the client waited for another. Starting over keeps the order.
-      if (monotonic() - this.#waitEnds >= this.#timeout) {
+      if (this.#deadline.timeLeft <= 0) {
         throw outcomeUnknown(`the leases on ${resources.join(", ")} could not be kept until all were granted`);
       }
     }
   }
 
-  /** Without a response, or after an abort, the Cancels continue in the background. */
-  async #discard(claims: Claim[]): Promise<void> {
-    for (const claim of claims) claim.isInUse = false;
-    for (const claim of claims) claim.end("release");
-    if (!this.#options.signal?.aborted) await Promise.all(claims.map((claim) => claim.cancellation?.(this.#timeout)));
+  get #waitLeft(): number {
+    return Math.max(this.#waitEnds - monotonic(), 0);
   }
 
-  /** Claims the resource until it is granted, or refused because of another claim. */
+  /** Without a response, or after an abort, the Cancels continue in the background. */
+  async #discard(claims: Claim[]): Promise<void> {
+    for (const claim of claims) claim.end("release");
+    const deadline = this.#deadline.atMost(this.#timeout);
+    await Promise.all(claims.map((claim) => claim.cancellation?.wait(deadline)));
+  }
+
+  /** Claims the resource until it is granted, or refused because of a claim that is in use. */
   async #acquire(resource: string, group: Group): Promise<Claim> {
-    const waitEnds = Math.max(this.#waitEnds, monotonic());
-    const ownClaims = [...(this.#context.cancellations.get(resource) ?? [])];
-    const missedGrant = `the claim on ${resource} ended before its grant had arrived`;
-    let hasMissedGrant = false;
+    const [deadline, { cluster }] = [this.#deadline, this.#context];
     while (true) {
-      const left = Math.max(waitEnds - monotonic(), 0);
+      const failure = await cluster.identity.ready(deadline, { isClaim: true, waits: !!this.#options.wait });
+      deadline.throwIfAborted();
+      if (failure) throw toError(failure);
+      const waitsLonger = this.#waitLeft > WAIT_MAX;
       try {
-        return await this.#claim(resource, group, monotonic() + Math.min(left, WAIT_MAX));
+        return await this.#claim(resource, group);
       } catch (error) {
-        if (!(error instanceof LeaseholdError) || this.#options.signal?.aborted) throw error;
-        const [overdue, ttlMax] = [monotonic() - waitEnds, Number(error.metadata.ttl_max_ms)];
-        if (left > WAIT_MAX && (error instanceof UnavailableError || error.reason === "WAIT_OVER")) continue;
-        if (error.reason === "ENDED" || error.reason === "REQUEST_REUSED") {
-          // Also after "wait over", because an outage may have kept the claim from its turn. An id counts as reused
-          // after a rotation to another principal.
-          hasMissedGrant = true;
-          if (overdue >= this.#timeout) throw outcomeUnknown(missedGrant);
-        } else if (error.reason === "GRACE_PERIOD" && overdue < 0) {
-          await sleep(Math.min(-overdue, 1000));
-        } else if (!this.#options.ttl && ttlMax < this.#ttl) {
-          this.#ttl = ttlMax;
-        } else if (!(error instanceof HeldError)) {
-          throw error;
-        } else if (ownClaims.length > 0) {
-          // The holder may be an earlier claim of this client, whose Cancel an outage has delayed.
-          for (const { failure } of await Promise.all(ownClaims.splice(0).map((it) => it(this.#timeout)))) {
-            if (failure && isFault(failure)) throw toError(failure);
-          }
-        } else if (hasMissedGrant && error.reason === "IN_LOCK_DELAY") {
-          throw outcomeUnknown(`${missedGrant}; ${error.message}`);
-        } else {
-          throw await this.#explain(resource, error);
-        }
+        deadline.throwIfAborted();
+        if (!(error instanceof LeaseholdError)) throw error;
+        if (!waitsLonger || error.reason !== "WAIT_OVER") await this.#prepareRetry(resource, error);
       }
     }
   }
 
+  /** Returns if a new claim can succeed after this error. Otherwise it throws the error for the application. */
+  async #prepareRetry(resource: string, error: LeaseholdError): Promise<void> {
+    const [deadline, { reason, metadata }] = [this.#deadline, error];
+    if (error instanceof HeldError) {
+      const refusal = new Refusal(
+        this.#context,
+        resource,
+        this.#options,
+        () => this.#renewer.claimsOn(resource),
+        error,
+      );
+      const hasMetCancel = this.#hasMetCancel;
+      await refusal.explain(deadline);
+      if (!hasMetCancel || refusal.isCertain) throw refusal.toError();
+      await this.#awaitCancels(resource);
+    } else if (reason === "ENDED" || reason === "REQUEST_REUSED") {
+      // Also after "wait over", because an outage may have kept the claim from its turn. An id counts as reused after a
+      // rotation to another principal.
+      if (deadline.isOver) throw outcomeUnknown(`the claim on ${resource} ended before its grant had arrived`);
+      if (this.#waitLeft > 0 && (metadata.why === "expired" || reason === "REQUEST_REUSED")) {
+        const news = `a waiter has lost its place in the queue, and queues again: ${error.message}`;
+        this.#context.settings.logger.warn(`${news} resource=${resource}`);
+      }
+    } else if (reason === "GRACE_PERIOD" && this.#waitLeft > 0) {
+      await deadline.sleep(Math.min(this.#waitLeft, 1000));
+    } else if (!this.#options.ttl && Number(metadata.ttl_max_ms) < this.#ttl) {
+      this.#ttl = Number(metadata.ttl_max_ms);
+    } else if (reason !== "OTHER_CLUSTER" || deadline.isOver) {
+      throw error;
+    }
+  }
+
+  /** The holder may be an earlier claim of this client, whose Cancel an outage has delayed. */
+  async #awaitCancels(resource: string): Promise<void> {
+    const { leftovers } = this.#context;
+    const pending = leftovers.pending(resource);
+    const results = await this.#deadline.wait(Promise.all(pending.map(({ done }) => done)));
+    this.#deadline.throwIfAborted();
+    if (results && !this.#deadline.isOver) return;
+    const cause = leftovers.pending(resource)[0]?.summary().message ?? "its Cancel was confirmed too late";
+    throw outcomeUnknown(`an earlier claim of this client may block ${resource}: ${cause}`);
+  }
+
   /** Tries to get a lease with one request id. After a failure, it cancels the claim. */
-  async #claim(resource: string, group: Group, waitEnds: number): Promise<Claim> {
-    const { wait, shared, slots, note, lockDelay, holdAtLeast, signal } = this.#options;
+  async #claim(resource: string, group: Group): Promise<Claim> {
+    const { wait, shared, slots, note, lockDelay = 0, holdAtLeast = 0 } = this.#options;
+    const { leftovers, cluster, settings } = this.#context;
     const requestId = randomBytes(16).toString("base64");
-    await this.#context.findCluster(waitEnds + this.#timeout, signal);
+    const pollLimit = Math.max(Math.min(this.#ttl, WAITING_TTL_MAX) / 3, POLL_MIN);
     const call = this.#context.call<AcquireResponse>("Acquire", {
-      deadline: Math.max(waitEnds, monotonic()) + this.#timeout,
-      pollInterval: wait && Math.max(Math.min(this.#ttl, WAITING_TTL_MAX) / 6, 500),
+      deadline: this.#deadline,
+      // The last poll ends soon after the wait, so that there is time for another node.
+      pollLimit: wait ? () => Math.min(pollLimit, this.#waitLeft + POLL_MIN) : undefined,
       message: () => ({
-        ...{ resource, requestId, slots, note, holder: this.#context.settings.holder },
+        ...{ resource, requestId, slots, note, holder: settings.holder },
         kind: `LEASE_KIND_${shared ? "SHARED" : slots ? "SLOT" : "EXCLUSIVE"}`,
         ttl: encodeDuration(this.#ttl),
-        wait: encodeDuration(wait && Math.max(waitEnds - monotonic(), 1)),
+        wait: encodeDuration(wait && Math.min(Math.max(this.#waitLeft, 1), WAIT_MAX)),
         lockDelay: encodeDuration(lockDelay),
         holdAtLeast: encodeDuration(holdAtLeast),
       }),
     });
+    const endWatch = leftovers.watch(resource);
     try {
-      const claim = new Claim(this.#context, resource, requestId, this.#options, group, await call.run(signal));
+      const answer = await call.run().finally(() => {
+        this.#hasMetCancel = endWatch();
+      });
+      const claim = new Claim(this.#context, resource, requestId, this.#options, group, call.clusterId, answer);
       await this.#refresh(claim);
+      if (claim.clusterId !== cluster.identity.id) throw toError(SWITCHED);
       this.#renewer.add(claim);
+      leftovers.supersede(resource, claim.token);
       return claim;
     } catch (error) {
       const { failure } = await call.outcome;
-      if (call.unsettled > 0 && !NO_CLAIM.includes(failure?.reason ?? "")) {
-        const cancellation = this.#context.cancel(resource, { requestId, workStopped: true });
+      const { clusterId } = call;
+      const target: CancelTarget = { resource, clusterId, ttl: this.#ttl, lockDelay: Math.max(lockDelay, holdAtLeast) };
+      if (failure?.reason === "ENDED") {
+        if (!["wait over", "cancelled"].includes(failure.metadata?.why ?? "")) leftovers.addBlock(target, false);
+      } else if (failure?.reason === "REQUEST_REUSED") {
+        leftovers.addBlock(target, true);
+      } else if (call.unsettled > 0 && failure?.reason !== "WAIT_OVER") {
+        const cancellation = this.#context.cancel(target, { requestId, workStopped: true });
         // So no attempt is granted after the refusal.
-        if (!(error instanceof UnavailableError) && !signal?.aborted && !this.#context.isClosed)
-          await cancellation(this.#timeout);
+        if (!failure || !isFault(failure)) await cancellation.wait(this.#deadline.atMost(this.#timeout));
       }
       throw error;
     }
@@ -143,40 +186,46 @@ export class Acquisition {
 
   /** Renews a new lease that has less than half of its ttl left, for example after a wait. */
   async #refresh(claim: Claim): Promise<void> {
-    const deadline = monotonic() + this.#timeout;
-    const message = () => ({ requestIds: [claim.requestId] });
+    const { requestId, clusterId } = claim;
+    const message = () => ({ requestIds: [requestId] });
+    const validate = (outcome: Outcome<RenewResponse>) =>
+      outcome.failure ? undefined : renewalFailure(outcome.response, 0, outcome.endpoint.address);
     for (let least = claim.ttl / 2; !claim.isRevoked; least = claim.noticePeriod) {
       if (claim.validUntil - now() > least) return;
-      const call = this.#context.call<RenewResponse>("Renew", { deadline, message });
-      const { endpoint, sent, response } = await call.run(this.#options.signal);
-      const failure = renewalFailure(response, 0, endpoint.address);
-      if (failure) throw toError(failure);
+      if (this.#deadline.timeLeft <= 0) break;
+      const call = this.#context.call("Renew", { deadline: this.#deadline, clusterId, message, validate });
+      const { sent, response } = await call.run();
       const lease = response.results?.[0].claim?.lease;
-      if (lease?.token !== `${claim.token}` || monotonic() >= deadline) break;
+      if (lease?.token !== `${claim.token}`) break;
       claim.extend(sent, lease);
     }
     throw new LeaseholdError("ENDED", "the grant was revoked or replaced");
   }
 
-  /** Adds the holder to a refusal, if it can be read quickly. */
-  async #explain(resource: string, refusal: HeldError): Promise<HeldError> {
-    let { message, metadata } = refusal;
-    if (refusal.reason === "WAIT_OVER") {
-      message = `${resource} was not acquired within ${format(this.#options.wait ?? 0)}`;
-      const deadline = monotonic() + Math.min(this.#timeout, 1000);
-      const read = await this.#context.call<GetResponse>("Get", { deadline, message: () => ({ resource }) }).start();
-      const { lease, lockDelayEndsIn } = (!read.failure && read.response.state) || {};
-      if (lease) {
-        metadata = { holder: lease.holder ?? "", token: lease.token ?? "" };
-        message += `: it is held by ${metadata.holder} with token ${metadata.token}`;
-      } else if (lockDelayEndsIn) {
-        message += `: its lock-delay lasts ${format(decodeDuration(lockDelayEndsIn))}`;
+  /**
+   * Warns once per lease, if one lease of this client keeps a waiter waiting for the timeout. The waiter may be a part of
+   * that lease's work. Returns a function that ends the watch.
+   */
+  #warnAboutOwnLease(resource: string): () => void {
+    if (this.#waitLeft === 0) return () => {};
+    const timeout = this.#timeout;
+    const check = () => {
+      let delay = timeout;
+      for (const claim of this.#renewer.claimsOn(resource)) {
+        const areSlots = this.#options.slots && claim.options.slots;
+        if (!claim.isInUse || claim.hasBlockedWaiter || areSlots || claim.remaining() === 0) continue;
+        const left = claim.receivedAt + timeout - monotonic();
+        if (left > 0) {
+          delay = Math.min(delay, left);
+          continue;
+        }
+        claim.hasBlockedWaiter = true;
+        const problem = `an acquire has waited for ${format(timeout)} for the lease on ${claim} of the same client`;
+        this.#context.settings.logger.warn(`${problem}; leases are not reentrant, so its work must not wait for it`);
       }
-    }
-    if ([...this.#renewer.schedules.keys()].some((claim) => claim.resource === resource)) {
-      metadata = { ...metadata, same_client: "true" };
-      message += "; this client already holds it, and leases are not reentrant";
-    }
-    return new HeldError(refusal.reason, message, metadata);
+      cancel = after(delay, check, false);
+    };
+    let cancel = after(timeout, check, false);
+    return () => cancel();
   }
 }

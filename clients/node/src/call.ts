@@ -1,59 +1,28 @@
-import { onAbort } from "./abort.js";
 import { Causes } from "./causes.js";
-import { badField } from "./checks.js";
-import { after, monotonic } from "./clock.js";
-import type { Settings } from "./config.js";
-import { type Answer, type Attempt, Endpoint, type Outcome, type Request, silence, Transport } from "./transport.js";
-import { CLOSED, type Failure, isFault, notApplied, toError, unknown } from "./wire.js";
+import { monotonic } from "./clock.js";
+import type { Cluster } from "./cluster.js";
+import type { Deadline } from "./deadline.js";
+import type { Endpoint } from "./endpoint.js";
+import type { Purpose } from "./identity.js";
+import { NODES } from "./service.js";
+import { type Answer, type Attempt, type Outcome, silence } from "./transport.js";
+import { CLOSED, type Failure, isFault, notApplied, SWITCHED, toError, unknown } from "./wire.js";
 
 const HEDGE_MIN = 1000;
 export const HEDGE_MAX = 5000;
 export const ATTEMPT_MAX = 60_000;
-const WARNING_INTERVAL = 60_000;
 
-/** The nodes or the stores that a client tries in turn. Any node serves each request. */
-export class Cluster {
-  readonly transport: Transport;
-  readonly endpoints: Endpoint[];
-  /** The endpoint for the first attempt of a call. */
-  preferred: Endpoint;
-  /** The duration of the last ordinary call. */
-  roundTrip = 0;
-  #warnedAt = Number.NEGATIVE_INFINITY;
+export type Result<T> = Answer<T> | { failure: Failure };
 
-  constructor(
-    readonly settings: Settings,
-    key: "endpoints" | "stores",
-  ) {
-    this.transport = new Transport(settings);
-    const addresses = settings[key];
-    const allowed = `an array of 1 to 64 "host:port", or LEASEHOLD_${key === "stores" ? "STORE" : "ENDPOINTS"}`;
-    if (!Array.isArray(addresses)) throw badField(key, `of type ${typeof addresses}`, allowed);
-    if (addresses.length < 1 || addresses.length > 64) throw badField(key, `${addresses.length} addresses`, allowed);
-    if (addresses.join().includes("@"))
-      throw badField("an endpoint", "a URL with a user name or password", "host:port");
-    this.endpoints = addresses.map((text) => new Endpoint(`${text}`, !!settings.caFile));
-    this.preferred = this.endpoints[0];
-  }
-
-  /** Returns the endpoint for a retry, or for a first attempt without `previous`. */
-  after(previous?: Endpoint): Endpoint {
-    return previous ? this.endpoints[(this.endpoints.indexOf(previous) + 1) % this.endpoints.length] : this.preferred;
-  }
-
-  /** Logs an outage at most once a minute, because a waiter may never report it. */
-  warn(outage: Failure): void {
-    if (monotonic() - this.#warnedAt < WARNING_INTERVAL) return;
-    this.#warnedAt = monotonic();
-    this.settings.logger.warn(`the cluster is unavailable; retrying: ${outage.message}`);
-  }
-}
-
-export interface CallOptions<T> extends Omit<Request, "lane"> {
-  /** By the monotonic clock. */
-  deadline: number;
-  /** Makes the call a long poll. Each attempt lasts two intervals, so a waiting claim survives a silent node. */
-  pollInterval?: number;
+export interface CallOptions<T> {
+  path: string;
+  /** Builds the message for each attempt. It gets the id of the cluster or the database. */
+  message(id: string): object;
+  deadline: Deadline;
+  /** The cluster that the call is for. Default: the client's current one. */
+  clusterId?: string;
+  /** Makes the call a long poll, and returns the timeout for each attempt. So a waiting claim survives a silent node. */
+  pollLimit?: () => number;
   /** The first attempt goes to the endpoint after this one. */
   previous?: Endpoint;
   /** Gets the number of attempts that may have had an effect. */
@@ -67,18 +36,41 @@ export function backoff(faults: number, { retryAfter = 0 }: Failure): number {
   return Math.max(Math.min(10 * 2 ** faults, 500) * (1 - Math.random() / 2), Math.min(retryAfter, 1000));
 }
 
-export function orThrow<T>(outcome: Outcome<T>): Answer<T> {
+export function orThrow<T>(outcome: Result<T>): Answer<T> {
   if (outcome.failure) throw toError(outcome.failure);
   return outcome;
 }
 
+/** Makes a call as soon as the client knows its cluster or database, and repeats it after a restore. */
+export async function callWhenReady<T>(cluster: Cluster, options: CallOptions<T>, purpose?: Purpose) {
+  const { deadline, mayRetry, path } = options;
+  for (let earlier = 0; ; ) {
+    const failure = await cluster.identity.ready(deadline, purpose);
+    if (failure) return { outcome: { failure } as Result<T>, unsettled: earlier };
+    const call = new Call(cluster, { ...options, mayRetry: mayRetry && ((count) => mayRetry(earlier + count)) });
+    const outcome = await call.start();
+    const unsettled = earlier + call.unsettled;
+    if (outcome.failure !== SWITCHED && outcome.failure?.reason !== cluster.service.conflict) {
+      return { outcome, unsettled };
+    }
+    if (deadline.isOver || mayRetry?.(unsettled) === false) {
+      const message = `${path.split("/").at(-1)} got no definite answer, because the ${cluster.service.group} has changed`;
+      const fault = unsettled > 0 ? unknown("fault", message) : notApplied("fault", "UNREACHABLE", message);
+      return { outcome: { failure: fault } as Result<T>, unsettled };
+    }
+    earlier = unsettled;
+  }
+}
+
 /**
  * A request with all its attempts. It tries one endpoint after another, until an attempt has a definite response or the
- * deadline has passed. A slow attempt stays open while the next one starts.
+ * deadline has passed. A slow attempt stays open while the next one starts. A long poll has only one open attempt,
+ * unless its node is silent, because the nodes limit the waiting calls.
  */
 export class Call<T> {
   /** It never rejects. */
-  readonly outcome: Promise<Outcome<T>>;
+  readonly outcome: Promise<Result<T>>;
+  readonly clusterId: string;
   /** The number of attempts that have had an effect, or may still have one. */
   unsettled = 0;
 
@@ -94,38 +86,47 @@ export class Call<T> {
   /** The attempt that the timer waits for; none during a backoff. */
   #latest?: Attempt<T>;
   #hedge: number;
-  #deadline: number;
-  #resolve?: (outcome: Outcome<T>) => void;
+  #startedAt = 0;
+  /** The server's timeout for the latest attempt. */
+  #limit = 0;
+  /** Whether the last poll has run to its timeout. */
+  #isWaiting = false;
+  /** Whether the node of the latest poll was asked for a sign of life. */
+  #isProbed = false;
+  #resolve?: (outcome: Result<T>) => void;
   #cancelTimer = () => {};
+  #stopListening = () => {};
 
   constructor(cluster: Cluster, options: CallOptions<T>) {
     this.#cluster = cluster;
     this.#options = options;
     this.#previous = options.previous;
-    this.#deadline = options.deadline;
     this.#hedge = 3 * cluster.roundTrip;
+    this.clusterId = options.clusterId ?? cluster.identity.id;
     this.outcome = new Promise((resolve) => {
       this.#resolve = resolve;
     });
   }
 
-  start(): Promise<Outcome<T>> {
-    if (this.#resolve) this.#send();
+  /** The call ends with `CLOSED` if a signal of its deadline aborts, and with `SWITCHED` after a restore. */
+  start(): Promise<Result<T>> {
+    const [{ deadline }, { identity }] = [this.#options, this.#cluster];
+    const abort = () => this.#finish({ failure: deadline.isAborted ? CLOSED : SWITCHED });
+    this.#startedAt = monotonic();
+    if (deadline.isAborted || this.clusterId !== identity.id) {
+      abort();
+    } else {
+      this.#stopListening = deadline.onAbort(abort, identity.switched);
+      this.#send();
+    }
     return this.outcome;
   }
 
-  /** Starts the call, and returns its response or throws. The signal ends the call with its reason. */
-  async run(signal?: AbortSignal): Promise<Answer<T>> {
-    if (signal?.aborted) this.abort();
-    const stopListening = onAbort(signal, () => this.abort());
+  /** Starts the call, and returns its response or throws. A signal ends the call with its reason. */
+  async run(): Promise<Answer<T>> {
     const outcome = await this.start();
-    stopListening();
-    signal?.throwIfAborted();
+    this.#options.deadline.throwIfAborted();
     return orThrow(outcome);
-  }
-
-  abort(): void {
-    this.#finish({ endpoint: this.#cluster.preferred, failure: CLOSED });
   }
 
   /** Returns the error for a call without a definite response. */
@@ -136,33 +137,28 @@ export class Call<T> {
     return notApplied("fault", last && isFault(last) ? last.reason : "UNREACHABLE", message);
   }
 
-  /** The time until the deadline, which a blocked event loop can move. */
-  get timeLeft(): number {
-    return this.#deadline - monotonic();
-  }
-
   get #hedgeMax(): number {
     return Math.min(this.#cluster.settings.timeout / 3, HEDGE_MAX);
   }
 
-  #send(): void {
-    const { pollInterval } = this.#options;
-    const limit = pollInterval ? 2 * pollInterval : Math.min(this.#cluster.settings.timeout, ATTEMPT_MAX);
-    this.#previous = this.#cluster.after(this.#previous);
-    const request: Request = {
-      ...this.#options,
-      lane: pollInterval ? "wait" : "call",
-      isPaced: !!pollInterval && this.#open.size < 2,
-    };
-    const attempt = this.#cluster.transport.post<T>(this.#previous, request, limit);
-    this.#latest = attempt;
+  #send(endpoint = this.#cluster.after(this.#previous)): void {
+    const [{ path, message, pollLimit, deadline }, { settings, service }] = [this.#options, this.#cluster];
+    const request = {
+      path,
+      message: () => message(this.clusterId),
+      clusterId: service === NODES ? this.clusterId : undefined,
+      lane: pollLimit ? "wait" : "call",
+      isPaced: !!pollLimit && !this.#isWaiting,
+      isBackground: !deadline.keepsAlive,
+    } as const;
+    this.#limit = pollLimit?.() ?? Math.min(settings.timeout, ATTEMPT_MAX);
+    const patience = pollLimit && Math.max(settings.timeout, 2 * HEDGE_MIN);
+    const attempt = this.#cluster.post<T>(endpoint, request, this.#limit, patience);
+    [this.#previous, this.#latest, this.#isProbed] = [endpoint, attempt, false];
     this.#open.add(attempt);
     this.unsettled++;
     this.#hedge = Math.min(Math.max(this.#hedge, HEDGE_MIN), this.#hedgeMax);
-    // A poll has no response while it waits, so a single one may never have arrived.
-    this.#schedule(
-      !pollInterval ? this.#hedge : this.#open.size > 1 ? pollInterval : Math.min(pollInterval, HEDGE_MIN),
-    );
+    this.#schedule(pollLimit && this.#isWaiting ? this.#limit + HEDGE_MIN : this.#hedge);
     void attempt.outcome.then((outcome) => {
       const failure = this.#options.validate?.(outcome);
       if (this.#open.delete(attempt)) this.#onOutcome(attempt, failure ? { ...outcome, failure } : outcome);
@@ -170,16 +166,19 @@ export class Call<T> {
   }
 
   #onOutcome(attempt: Attempt<T>, outcome: Outcome<T>): void {
-    const { endpoint, failure } = outcome;
+    const [{ endpoint }, isPoll] = [outcome, !!this.#options.pollLimit];
+    let { failure } = outcome;
     const took = monotonic() - (attempt.startedAt ?? monotonic());
     if (failure && !failure.mayBeApplied) this.unsettled--;
     if (!failure || failure.kind === "refusal") {
       if (this.#faults.size > 0) this.#cluster.preferred = endpoint;
-      if (!this.#options.pollInterval) this.#cluster.roundTrip = took;
+      if (!isPoll) this.#cluster.roundTrip = took;
       this.#finish(outcome);
       return;
     }
-    const isAnsweredPoll = !!this.#options.pollInterval && failure.kind !== "silence";
+    // A waiter keeps its claim until the conflict ends, or the client switches to the new cluster.
+    if (isPoll && failure.reason === "OTHER_CLUSTER") failure = { ...failure, kind: "fault" };
+    const isAnsweredPoll = isPoll && failure.kind !== "silence";
     const hasRunOut = isAnsweredPoll && failure.kind === "deadline";
     if (hasRunOut || (isAnsweredPoll && took >= HEDGE_MIN && failure.reason !== "NO_LEADER")) {
       // The claim has waited at this node, so the earlier faults were no outage.
@@ -189,13 +188,21 @@ export class Call<T> {
     }
     if (failure.kind === "rejection" && this.#isRejectedByAll(endpoint, failure)) {
       this.#finish(outcome);
-    } else if (!hasRunOut) {
-      this.#record(endpoint, failure);
-      // After a broken poll, grants skip the claim until the next poll arrives.
-      if (attempt === this.#latest || isAnsweredPoll) {
-        this.#latest = undefined;
-        this.#schedule(backoff(this.#faultCount, failure));
-      }
+      return;
+    }
+    if (!hasRunOut) this.#record(endpoint, failure);
+    if (attempt !== this.#latest) return;
+    [this.#latest, this.#isWaiting] = [undefined, hasRunOut];
+    const delay = backoff(this.#faultCount, failure);
+    const isNeverQueued = isPoll && failure.reason === "QUEUE_FULL" && this.unsettled === 0;
+    if (hasRunOut && took >= this.#limit / 2 && !this.#options.deadline.isOver) {
+      this.#abortAttempts();
+      this.#send(endpoint);
+    } else if (isNeverQueued && monotonic() + delay - this.#startedAt >= this.#cluster.settings.timeout) {
+      // Later waiters would overtake this one without a trace.
+      this.#finish({ failure });
+    } else {
+      this.#schedule(delay);
     }
   }
 
@@ -204,13 +211,17 @@ export class Call<T> {
    * that fails counts too, unless it got as far as looking for the leader.
    */
   #isRejectedByAll(endpoint: Endpoint, { reason }: Failure): boolean {
-    const faults = [...this.#faults];
+    const faults = [...this.#faults].filter(([it]) => this.#cluster.endpoints.includes(it));
     return (
-      faults.length === this.#cluster.endpoints.length &&
+      this.#hasTriedAll &&
       faults[0][0] === endpoint &&
       faults[0][1].reason === reason &&
       faults.every(([, it]) => (reason === "NOT_AUTHENTICATED" ? it.reason !== "NO_LEADER" : it.reason === reason))
     );
+  }
+
+  get #hasTriedAll(): boolean {
+    return this.#cluster.endpoints.every((endpoint) => this.#faults.has(endpoint));
   }
 
   #record(endpoint: Endpoint, fault: Failure): void {
@@ -219,24 +230,18 @@ export class Call<T> {
     this.#faults.delete(endpoint);
     this.#faults.set(endpoint, fault);
     this.#causes.add(endpoint.address, fault);
-    const isLong = time < this.#deadline && time - this.#firstFaultAt > this.#cluster.settings.timeout;
-    if (isLong && this.#faults.size === this.#cluster.endpoints.length) this.#cluster.warn(this.summary());
+    const isLong = !this.#options.deadline.isOver && time - this.#firstFaultAt > this.#cluster.settings.timeout;
+    if (isLong && this.#hasTriedAll) this.#cluster.warn(this.summary());
   }
 
-  #onTimer(dueAt: number): void {
-    const [time, latest] = [monotonic(), this.#latest];
-    // A blocked event loop must not look like an outage, so the first long one does not count.
-    if (this.#deadline === this.#options.deadline && time - dueAt > HEDGE_MIN) this.#deadline += time - dueAt;
-    const isOver = time >= this.#deadline;
-    if (latest && this.#options.pollInterval && !latest.startedAt && !isOver) {
-      this.#schedule(HEDGE_MIN); // Another poll would only lengthen the queue.
-      return;
-    }
-    if (latest && (!this.#options.pollInterval || isOver)) {
-      const [quiet, waited] = [time - latest.endpoint.answeredAt, time - (latest.startedAt ?? time)];
-      if (!isOver && quiet < this.#hedge && waited < this.#hedgeMax) {
-        // The node answers other calls, so it is only busy. Another attempt would add to its load.
-        this.#schedule(this.#hedge - quiet);
+  #onTimer(): void {
+    const [latest, { deadline, pollLimit, mayRetry }] = [this.#latest, this.#options];
+    const isOver = deadline.timeLeft <= 0;
+    if (latest) {
+      const waited = monotonic() - (latest.startedAt ?? monotonic());
+      const patience = pollLimit ? this.#patienceForPoll(latest, waited) : this.#patienceForCall(latest, waited);
+      if (patience > 0 && !isOver) {
+        this.#schedule(patience);
         return;
       }
       // A short last attempt is no sign of a silent endpoint.
@@ -245,27 +250,49 @@ export class Call<T> {
         this.#cluster.transport.discardIdle("call", "wait");
       }
       this.#hedge *= 2;
+      this.#isWaiting = false;
+      // Only the oldest poll stays open, in case all responses are slow.
+      if (pollLimit && this.#open.size > 1 && this.#open.delete(latest)) latest.abort();
     }
-    if (!isOver && this.#options.mayRetry?.(this.unsettled) !== false) {
+    if (!isOver && mayRetry?.(this.unsettled) !== false) {
       this.#send();
       return;
     }
     this.#cluster.preferred = this.#cluster.after(this.#previous);
-    if (isOver || this.#open.size === 0) this.#finish({ endpoint: this.#cluster.preferred, failure: this.summary() });
+    if (isOver || this.#open.size === 0) this.#finish({ failure: this.summary() });
     else this.#schedule(Number.POSITIVE_INFINITY);
   }
 
-  #schedule(delay: number): void {
-    const time = monotonic();
-    const dueAt = Math.max(Math.min(time + delay, this.#deadline), time);
-    this.#cancelTimer();
-    this.#cancelTimer = after(dueAt - time, () => this.#onTimer(dueAt), !this.#options.isBackground);
+  /** Returns how much longer to wait. A node that answers other calls is only busy, and a retry would add to its load. */
+  #patienceForCall({ endpoint }: Attempt<T>, waited: number): number {
+    return waited < this.#hedgeMax ? this.#hedge - (monotonic() - endpoint.answeredAt) : 0;
   }
 
-  #finish(outcome: Outcome<T>): void {
+  /** Returns how much longer to wait. A poll has no response while it waits, so a new one needs another sign of life. */
+  #patienceForPoll({ endpoint, startedAt }: Attempt<T>, waited: number): number {
+    if (!startedAt) return HEDGE_MIN; // Another poll would only lengthen the queue.
+    const left = this.#limit + HEDGE_MIN - waited;
+    if (this.#isWaiting || endpoint.answeredAt >= startedAt || this.#cluster.endpoints.length === 1) return left;
+    if (this.#isProbed) return 0;
+    this.#isProbed = true;
+    this.#cluster.survey.ask(endpoint);
+    return Math.min(Math.max(this.#hedge, HEDGE_MIN), left);
+  }
+
+  #schedule(delay: number): void {
     this.#cancelTimer();
+    this.#cancelTimer = this.#options.deadline.after(delay, () => this.#onTimer());
+  }
+
+  #finish(outcome: Result<T>): void {
+    this.#cancelTimer();
+    this.#stopListening();
     this.#resolve?.(outcome);
     this.#resolve = undefined;
+    this.#abortAttempts();
+  }
+
+  #abortAttempts(): void {
     for (const attempt of this.#open) attempt.abort();
     this.#open.clear();
   }

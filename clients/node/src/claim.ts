@@ -1,17 +1,24 @@
+import { inBackground } from "./background.js";
+import type { Cancellation } from "./cancellation.js";
 import { Causes } from "./causes.js";
-import { format, now } from "./clock.js";
-import type { Cancellation, Context } from "./context.js";
+import { format, monotonic, now } from "./clock.js";
+import type { Context } from "./context.js";
+import type { Endpoint } from "./endpoint.js";
 import { LeaseLostError } from "./errors.js";
+import type { Grant } from "./grant.js";
+import { addHeld } from "./held.js";
 import type { AcquireOptions } from "./options.js";
 import { RESOLUTION } from "./suspension.js";
-import type { Answer, Endpoint } from "./transport.js";
+import type { Answer } from "./transport.js";
 import { decodeDuration, decodeInteger, type Failure, type WireLease } from "./wire.js";
 
 /** A time service can slow all clocks of Node, chrony by up to a twelfth. So only this part of a validity counts. */
 const TRUSTED_PART = 0.9;
+/** For how long a closed client renews a lease without `maxHold`. */
+const HOLD_AFTER_CLOSE = 120_000;
 
 export type Ending = "loss" | "abandon" | "release";
-export type AcquireResponse = { lease: WireLease; clusterId: string };
+export type AcquireResponse = { lease: WireLease };
 
 /** What the leases of one acquire share. */
 export interface Group {
@@ -27,11 +34,12 @@ export interface Group {
  */
 export class Claim {
   readonly fencedAs: string;
-  readonly clusterId: string;
   readonly token: number;
   readonly slot?: number;
   readonly ttl: number;
   readonly noticePeriod: number;
+  /** When the grant has arrived, by the monotonic clock. */
+  readonly receivedAt = monotonic();
   /** Aborts when the work must stop. */
   readonly stop = new AbortController();
   /** Aborts when the lease is lost or ended. */
@@ -47,11 +55,17 @@ export class Claim {
   /** Whether the application has received the lease. */
   isInUse = false;
   isEndedByApplication = false;
+  /** Whether the log says that a waiter of the same client waits for this lease. */
+  hasBlockedWaiter = false;
   loss?: LeaseLostError;
   cancellation?: Cancellation;
   onFinish = () => {};
 
   #notice?: string;
+  #hasCloseLimit = false;
+  /** The time from the grant to the last confirmed renewal, which no longer counts for `holdAtLeast`. */
+  #heldFor = 0;
+  #unregister = () => {};
   #isLossRecorded = false;
   // The causes of a loss: what has happened since the last confirmed renewal was sent.
   readonly #failures = new Causes();
@@ -64,10 +78,10 @@ export class Claim {
     readonly requestId: string,
     readonly options: AcquireOptions,
     readonly group: Group,
-    { sent, response: { lease, clusterId } }: Answer<AcquireResponse>,
+    readonly clusterId: string,
+    { sent, response: { lease } }: Answer<AcquireResponse>,
   ) {
     this.fencedAs = lease.fencedAs ?? resource;
-    this.clusterId = clusterId;
     this.token = decodeInteger("the token", lease.token);
     this.slot = lease.slot;
     this.ttl = decodeDuration(lease.ttl);
@@ -101,7 +115,10 @@ export class Claim {
       return false;
     }
     const isExtended = this.extend(sent, lease);
-    if (isExtended) this.startCauses(pausedBeforeSending);
+    if (isExtended) {
+      this.startCauses(pausedBeforeSending);
+      this.#heldFor = monotonic() - this.receivedAt - (time - sent);
+    }
     // The acquire still waits for another resource. It starts over when it finds this loss.
     if (this.isRevoked && !this.isInUse) this.#finish("it was revoked", "loss");
     this.update(time);
@@ -120,12 +137,23 @@ export class Claim {
     else this.#failures.add(endpoint.address, failure);
   }
 
-  /** Gives the lease to the application, and starts `maxHold`. Returns false after a stop notice. */
-  handOver(): boolean {
-    const time = now();
-    this.isInUse = this.update(time) && !this.#notice && !this.loss;
-    if (this.isInUse) this.renewUntil = time + (this.options.maxHold ?? Number.POSITIVE_INFINITY) - RESOLUTION;
-    return this.isInUse;
+  /** Returns whether the lease is valid, and has no stop notice. */
+  isUndisturbed(time: number): boolean {
+    return this.update(time) && !this.#notice && !this.loss;
+  }
+
+  /** Gives the lease to the application, and starts `maxHold`. */
+  handOver(time: number): this {
+    this.isInUse = true;
+    this.renewUntil = time + (this.options.maxHold ?? Number.POSITIVE_INFINITY) - RESOLUTION;
+    this.#unregister = addHeld(this.fencedAs, () => (this.remaining() > 0 ? this.grant() : undefined));
+    return this;
+  }
+
+  grant(): Grant {
+    const proof = Buffer.from(this.proof, "base64").toString("hex");
+    const { fencedAs, token, clusterId, options } = this;
+    return { fenced_as: fencedAs, token, cluster_id: clusterId, proof, shared: !!options.shared };
   }
 
   /** Ends the lease for the application, unless it has ended in another way. */
@@ -136,8 +164,13 @@ export class Claim {
     this.#finish("this process has ended it", how);
   }
 
+  /** Asks the work to stop. The lease stays valid and renewed, because the work may still run. */
   close(): void {
-    if (this.update()) this.#finish("the client was closed", "abandon");
+    const time = now();
+    if (!this.isInUse || this.remaining(time) === 0) return;
+    this.#hasCloseLimit = this.renewUntil === Number.POSITIVE_INFINITY;
+    if (this.#hasCloseLimit) this.renewUntil = time + HOLD_AFTER_CLOSE - RESOLUTION;
+    if (!this.#notice) this.#sendNotice("the client was closed");
   }
 
   loseToCluster(why = "unknown"): void {
@@ -181,10 +214,7 @@ export class Claim {
     if (time >= this.validUntil) {
       this.#finish(this.#whyNotRenewed(time), "loss");
     } else if (time >= this.nextTransition()) {
-      this.#notice = this.#whyNotRenewed(time);
-      this.group.isInterrupted = true;
-      if (this.isInUse) this.context.settings.logger.warn(`stop notice: ${this.#notice} ${this.#attributes}`);
-      this.stop.abort(new LeaseLostError("STOP_NOTICE", `the work on ${this} must stop: ${this.#notice}`));
+      this.#sendNotice(this.#whyNotRenewed(time));
     }
     return !this.cancellation;
   }
@@ -198,28 +228,44 @@ export class Claim {
     return `resource=${this.fencedAs} token=${this.token}`;
   }
 
+  #sendNotice(why: string): void {
+    this.#notice = why;
+    this.group.isInterrupted = true;
+    // Any task that reads the clock can get here, and its context means nothing to the logger and the listeners.
+    inBackground(() => {
+      if (this.isInUse) this.context.settings.logger.warn(`stop notice: ${why} ${this.#attributes}`);
+      this.stop.abort(new LeaseLostError("STOP_NOTICE", `the work on ${this} must stop: ${why}`));
+    });
+  }
+
   /** Invalidates the lease, and only then tells the cluster. The first cause wins. */
   #finish(why: string, how: Ending): void {
     const wasValid = !this.loss;
     if (wasValid) this.#invalidate(this.#lostBecause(why), how);
     const workStopped = !this.isInUse || (how === "release" && !this.options.holdAtLeast);
     const isAbandoned = this.isInUse && (how !== "release" || this.group.isInterrupted);
-    const request = { requestId: this.requestId, workStopped, isAbandoned };
-    this.cancellation = this.context.cancel(this.resource, request);
+    const { resource, clusterId, ttl, token, requestId, options } = this;
+    const lockDelay = Math.max(options.lockDelay ?? 0, (options.holdAtLeast ?? 0) - this.#heldFor);
+    const isVoluntary = this.isInUse && wasValid && how !== "loss";
+    const target = { resource, clusterId, ttl, token, lockDelay, isVoluntary };
+    this.cancellation = this.context.cancel(target, { requestId, workStopped, isAbandoned });
     this.onFinish();
     if (wasValid) this.#announce(why, how);
   }
 
   #invalidate(cause: LeaseLostError, how: Ending): void {
     this.loss = cause;
+    this.#unregister();
     this.renewUntil = Number.NEGATIVE_INFINITY;
     this.group.isInterrupted ||= how === "loss";
   }
 
   #announce(why: string, how: Ending): void {
-    if (how === "loss") this.#recordLoss(why);
-    this.stop.abort(this.loss);
-    this.over.abort(this.loss);
+    inBackground(() => {
+      if (how === "loss") this.#recordLoss(why);
+      this.stop.abort(this.loss);
+      this.over.abort(this.loss);
+    });
   }
 
   #recordLoss(why: string): void {
@@ -231,6 +277,8 @@ export class Claim {
 
   #whyNotRenewed(time: number): string {
     if (this.isRevoked) return `it was revoked${this.#causes()}`;
+    if (time >= this.renewUntil && this.#hasCloseLimit)
+      return `the client was closed, and the lease was not ended within ${format(HOLD_AFTER_CLOSE)}${this.#causes()}`;
     if (time >= this.renewUntil)
       return `its maxHold of ${format(this.options.maxHold ?? 0)} has passed${this.#causes()}`;
     return `no renewal was confirmed in time${this.#causes()}`;

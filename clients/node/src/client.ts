@@ -1,17 +1,19 @@
 /// <reference lib="esnext.disposable" preserve="true" />
 
 import { Acquisition } from "./acquire.js";
+import { inBackground } from "./background.js";
 import { check, checkKeys, checkResource, checkSignal, checkText } from "./checks.js";
 import type { Claim } from "./claim.js";
-import { monotonic, now, within } from "./clock.js";
+import { monotonic, now } from "./clock.js";
 import { type ClientConfig, withDefaults } from "./config.js";
 import { Context } from "./context.js";
+import { backgroundDeadline, Deadline } from "./deadline.js";
 import { LeaseLostError, outcomeUnknown } from "./errors.js";
 import { endAfterWork, Lease, LeaseSet } from "./lease.js";
 import { type Holder, observe, toHolder } from "./observe.js";
 import { type AcquireOptions, checkOptions } from "./options.js";
 import { Renewer } from "./renewer.js";
-import type { GetResponse, ResourceState } from "./wire.js";
+import { type Failure, type GetResponse, type ResourceState, SWITCHED } from "./wire.js";
 
 const UTF8 = new TextEncoder();
 
@@ -176,14 +178,23 @@ export class Client implements AsyncDisposable {
   }
 
   /**
-   * Abandons all leases, and makes all other calls fail with the reason `CLOSED`. It waits for the cluster's
-   * confirmation, but not for your work. So stop the work first. An idle client lets the process exit without this call.
+   * Gives each lease a stop notice, and makes acquires, reads and observers fail with the reason `CLOSED`. It waits until
+   * the cluster has removed the waiters and the ended leases. It does not wait for your work, so the work can call it.
+   *
+   * A lease stays valid and renewed until you end it, because its work may still run. Its renewals stop at its `maxHold`,
+   * or else two minutes after this call. They do not keep the process alive. An idle client needs no `close`.
    *
    * @throws UnavailableError without a confirmation; the claims then expire after their ttl
    */
   close(): Promise<void> {
-    this.#closing ??= this.#close();
-    return this.#closing;
+    // A listener of a stop notice can call this method again, before `#close` has returned.
+    if (!this.#context.isClosed) this.#closing = this.#close();
+    return this.#closing ?? Promise.resolve().then(() => this.#closing);
+  }
+
+  /** @internal For the test kit, whose cluster ends with the client. */
+  static abandonLeases(client: Client): void {
+    for (const claim of client.#renewer.schedules.keys()) claim.end("abandon");
   }
 
   /** Calls {@link close}. */
@@ -192,16 +203,34 @@ export class Client implements AsyncDisposable {
   }
 
   async #close(): Promise<void> {
-    const { settings, cancellations, cluster } = this.#context;
-    const deadline = monotonic() + settings.timeout;
+    const { timeout, logger } = this.#context.settings;
+    const deadline = new Deadline(timeout);
     this.#context.close();
-    for (const claim of this.#renewer.schedules.keys()) claim.close();
-    await within(settings.timeout, Promise.allSettled(this.#acquires));
-    const pending = [...cancellations.values()].flatMap((set) => [...set]);
-    const results = await Promise.all(pending.map((cancellation) => cancellation(deadline - monotonic())));
-    cluster.transport.close();
-    const failure = results.find((result) => result.failure)?.failure;
+    const lastLease = this.#renewer.close();
+    await deadline.wait(Promise.allSettled(this.#acquires));
+    const failure = await this.#awaitCancels(deadline);
+    if (this.#renewer.schedules.size === 0 && (failure || this.#context.leftovers.pending().length === 0)) {
+      this.#disconnect();
+    } else {
+      void inBackground(async () => {
+        await lastLease;
+        const failure = await this.#awaitCancels(backgroundDeadline(timeout));
+        if (failure) logger.warn(`some claims remain until they expire: ${failure.message}`);
+        this.#disconnect();
+      });
+    }
     if (failure) throw outcomeUnknown(`some claims remain until they expire: ${failure.message}`);
+  }
+
+  /** Returns why a pending Cancel is not confirmed. */
+  async #awaitCancels(deadline: Deadline): Promise<Failure | undefined> {
+    const results = await Promise.all(this.#context.leftovers.pending().map((it) => it.wait(deadline)));
+    return results.find(({ failure }) => failure && failure !== SWITCHED)?.failure;
+  }
+
+  #disconnect(): void {
+    this.#context.leftovers.stop();
+    this.#context.cluster.close();
   }
 
   async #acquire(resources: readonly string[], options: AcquireOptions): Promise<Claim[]> {

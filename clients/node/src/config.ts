@@ -1,4 +1,5 @@
 import { hostname } from "node:os";
+import { inspect } from "node:util";
 import { badField, check, checkDuration, checkKeys, checkText, HOUR } from "./checks.js";
 
 /** Gets one line for each record. `console`, pino and winston fit. */
@@ -17,8 +18,8 @@ export interface ClientConfig {
   /** The addresses of the stores, which must share one database. Default: `LEASEHOLD_STORE`. */
   stores?: readonly string[] | undefined;
   /**
-   * The id of the only cluster that the client may use, as `leasehold status` shows it. Set it in production, because
-   * the client does not compare its endpoints. Default: `LEASEHOLD_CLUSTER_ID`, or else that of the first response.
+   * The id of the only cluster that the client may use, as `leasehold status` shows it. With it, the client does not
+   * follow a restored cluster. Default: `LEASEHOLD_CLUSTER_ID`, or else the id that all endpoints report.
    */
   clusterId?: string | undefined;
   /** This client's name for humans: at most 256 bytes. Default: "host/pid/node". */
@@ -72,13 +73,15 @@ export function withDefaults(config: ClientConfig): Settings {
   return { ...settings, logger: guarded(logger) };
 }
 
+const describe = (error: unknown) => (error instanceof Error ? error.message : inspect(error));
+
 /** A logger that throws or rejects must not stop the renewals. */
 function guarded(logger: Logger): Logger {
   const method = (level: keyof Logger) => async (line: string) => {
     try {
       await logger[level](line);
     } catch (error) {
-      process.emitWarning(`leasehold: the logger has failed with ${error}, for the line: ${line}`);
+      process.emitWarning(`leasehold: the logger has failed with ${describe(error)}, for the line: ${line}`);
     }
   };
   return { warn: method("warn"), error: method("error") };

@@ -1,15 +1,21 @@
+import { randomBytes } from "node:crypto";
 import { existsSync, readFileSync } from "node:fs";
 import { readFile } from "node:fs/promises";
 import { dirname } from "node:path";
 import { createSecureContext, type SecureContext } from "node:tls";
+import { promisify } from "node:util";
+import { inBackground } from "./background.js";
 import { badField } from "./checks.js";
 import { monotonic } from "./clock.js";
 import type { Settings } from "./config.js";
+import { backgroundDeadline } from "./deadline.js";
 import { LeaseholdError } from "./errors.js";
 
 const VARIABLES = ["LEASEHOLD_CA", "LEASEHOLD_CERT", "LEASEHOLD_KEY", "LEASEHOLD_BEARER_FILE"];
 /** A usual extension, or short lower-case words. A token in base64 can begin with a slash too. */
 const PATH = /^([^=:\n]*\.(pem|key|crt|toml|txt)|~?([/._-]+[a-z0-9]{1,15})+)$/;
+/** After this time, a job may be queued in libuv's thread pool, behind those of the application. */
+const POOL_PATIENCE = 200;
 
 /** The TLS settings and the bearer token of a client. Their files can change at any time. */
 export class Credentials {
@@ -50,11 +56,12 @@ export class Credentials {
 
   /** Reads the files again. After an error, the old credential stays in use. */
   reload(): Promise<void> {
-    const read = async (path: string) => path && readFile(path, "latin1");
-    this.#reloading ??= Promise.allSettled([
-      Promise.all(this.#paths.slice(0, 3).map(read)).then((contents) => this.#loadTls(contents)),
-      read(this.#paths[3]).then((content) => this.#loadBearer(content)),
-    ]).then((results) => {
+    this.#reloading ??= inBackground(async () => {
+      const [ca, cert, key, bearer] = await readFiles(this.#paths);
+      const results = await Promise.allSettled([
+        Promise.all([ca, cert, key]).then((contents) => this.#loadTls(contents)),
+        bearer.then((content) => this.#loadBearer(content)),
+      ]);
       const failed = results.find((result) => result.status === "rejected");
       if (failed && !this.#hasWarned)
         this.#settings.logger.warn(`keeping the old credentials: ${failed.reason.message}`);
@@ -88,6 +95,16 @@ export class Credentials {
     }
     this.bearer = content.trim();
   }
+}
+
+/** Reads in the thread pool, because a slow disk must not block the event loop. But it does not wait for a busy pool. */
+async function readFiles(paths: string[]): Promise<Promise<string>[]> {
+  const isQuick = (job: Promise<unknown>) => backgroundDeadline(POOL_PATIENCE).wait(job.then(() => true));
+  const contents: Promise<string>[] = [];
+  // One file at a time, so that a hung disk takes only one thread.
+  for (const path of paths) contents.push(Promise.allSettled(contents).then(() => path && readFile(path, "latin1")));
+  if ((await isQuick(Promise.allSettled(contents))) || (await isQuick(promisify(randomBytes)(1)))) return contents;
+  return paths.map(async (path) => path && readFileSync(path, "latin1"));
 }
 
 const invalid = (message: string) => new LeaseholdError("BAD_FIELD", message);

@@ -1,4 +1,5 @@
 import { badField, check, checkKeys, checkResource } from "./checks.js";
+import { LeaseholdError } from "./errors.js";
 import { decodeInteger } from "./wire.js";
 
 /**
@@ -9,7 +10,7 @@ export interface Grant {
   /** The name under which storage compares tokens. */
   readonly fenced_as: string;
   readonly token: number;
-  /** The cluster that issued the token. It may be empty. */
+  /** The cluster that issued the token. Default: the `clusterId` of the store's config. */
   readonly cluster_id?: string;
   /** In hex. Keep it out of logs, because it allows writes. */
   readonly proof?: string;
@@ -48,4 +49,14 @@ export function grantFromEnv(): Grant {
     proof: process.env.LEASEHOLD_PROOF ?? "",
     shared: isOwn && process.env.LEASEHOLD_KIND === "shared",
   });
+}
+
+/** Like {@link grantFromEnv}, but it returns `undefined` if the environment has no valid grant. */
+export function grantOfLock(): Grant | undefined {
+  try {
+    return process.env.LEASEHOLD_RESOURCE ? grantFromEnv() : undefined;
+  } catch (error) {
+    if (error instanceof LeaseholdError) return undefined;
+    throw error;
+  }
 }

@@ -2,7 +2,8 @@
 
 import { check, checkText } from "./checks.js";
 import type { Claim, Ending } from "./claim.js";
-import { monotonic, now } from "./clock.js";
+import { now } from "./clock.js";
+import { Deadline } from "./deadline.js";
 import { LeaseLostError } from "./errors.js";
 import type { Grant } from "./grant.js";
 import { toError } from "./wire.js";
@@ -26,12 +27,13 @@ function readingClock(signal: AbortSignal, readClock: () => void): AbortSignal {
 }
 
 /** Ends the leases together. Rejects with the first loss, or else with the first unconfirmed end. */
-async function end(claims: readonly Claim[], how: Ending, timeout = claims[0].context.settings.timeout): Promise<void> {
+async function end(claims: readonly Claim[], how: Ending, limit = Number.POSITIVE_INFINITY): Promise<void> {
+  const deadline = new Deadline(Math.min(claims[0].context.settings.timeout, limit));
   for (const claim of claims) claim.update(); // A stop notice of any lease counts for all.
   for (const claim of claims) claim.end(how);
   const errors = await Promise.all(
     claims.map(async (claim) => {
-      const result = claim.isEndedByApplication && (await claim.cancellation?.(timeout));
+      const result = claim.isEndedByApplication && (await claim.cancellation?.wait(deadline));
       if (!result || claim.loss?.reason !== "LEASE_LOST") return claim.loss;
       return result.hadEnded ? claim.loseAtRelease() : result.failure && toError(result.failure);
     }),
@@ -42,9 +44,10 @@ async function end(claims: readonly Claim[], how: Ending, timeout = claims[0].co
 
 /** Like {@link end}, but only logs an unconfirmed end. A response is of no use once the leases have expired. */
 export async function endAfterWork(claims: readonly Claim[], how: Ending): Promise<LeaseLostError | undefined> {
-  const { timeout, logger } = claims[0].context.settings;
+  const validUntil = claims.reduce((latest, claim) => Math.max(latest, claim.validUntil), Number.NEGATIVE_INFINITY);
+  const { logger } = claims[0].context.settings;
   try {
-    await end(claims, how, Math.min(timeout, claims[0].validUntil - now()));
+    await end(claims, how, validUntil - now());
   } catch (error) {
     if (error instanceof LeaseLostError) return error;
     logger.warn(`the release of ${claims.join(", ")} is not confirmed: ${(error as Error).message}`);
@@ -60,7 +63,7 @@ async function dispose(claims: readonly Claim[]): Promise<void> {
 
 /**
  * The right to use a resource, until it is lost or released. Until then, the client renews it and keeps the process
- * alive, even if the application forgets it.
+ * alive, even if the application forgets it. See `Client.close` for the exception.
  */
 export class Lease implements AsyncDisposable {
   /** The name that was given to the acquire. */
@@ -124,9 +127,7 @@ export class Lease implements AsyncDisposable {
 
   /** Returns the data that another process needs to write under this lease. */
   grant(): Grant {
-    const { fencedAs, token, clusterId, proof, options } = this.#claim;
-    const hex = Buffer.from(proof, "base64").toString("hex");
-    return { fenced_as: fencedAs, token, cluster_id: clusterId, proof: hex, shared: !!options.shared };
+    return this.#claim.grant();
   }
 
   /**
@@ -135,11 +136,11 @@ export class Lease implements AsyncDisposable {
    * @throws LeaseLostError if the lease is over
    */
   async setNote(note: string): Promise<void> {
-    const { context, requestId } = this.#claim;
+    const { context, requestId, clusterId } = this.#claim;
     const request = { requestId, note: checkText("the note", note, 0, 1024), sequence: ++this.#noteSequence };
     this.check();
-    const deadline = monotonic() + context.settings.timeout;
-    const { failure } = await context.call("SetNote", { deadline, message: () => request }).start();
+    const deadline = new Deadline(context.settings.timeout);
+    const { failure } = await context.call("SetNote", { deadline, clusterId, message: () => request }).start();
     if (failure?.reason === "ENDED") this.#claim.loseToCluster(failure.metadata?.why);
     if (failure) throw this.#claim.loss ?? toError(failure);
   }

@@ -1,10 +1,10 @@
 import type { IncomingMessage } from "node:http";
-import { onAbort } from "./abort.js";
 import { backoff } from "./call.js";
-import { after, monotonic, sleep } from "./clock.js";
+import { after } from "./clock.js";
 import type { Context } from "./context.js";
+import type { Deadline } from "./deadline.js";
+import type { Endpoint } from "./endpoint.js";
 import { UnavailableError } from "./errors.js";
-import type { Endpoint } from "./transport.js";
 import { decodeInteger, type GetResponse, LEASE_SERVICE, unknown, type WireError, type WireLease } from "./wire.js";
 
 /** A watch that is silent for this long is stuck, because nodes report progress every 5 s. */
@@ -46,13 +46,17 @@ async function* follow(context: Context, resource: string, signal?: AbortSignal)
   const { timeout } = context.settings;
   const isOnlyHolder = (kind = "LEASE_KIND_EXCLUSIVE") => kind === "LEASE_KIND_EXCLUSIVE" || /#\d+$/.test(resource);
   let previous: Endpoint | undefined;
-  for (let [deadline, faults] = [monotonic() + timeout, 1]; ; faults++) {
+  for (let [deadline, faults] = [context.deadline(timeout, signal), 1]; ; faults++) {
     // A very short limit would hide the real cause behind a timeout.
-    const options = { timeout: Math.max(deadline - monotonic(), timeout / 10), previous, signal };
+    const options = {
+      deadline: context.deadline(Math.max(deadline.timeLeft, timeout / 10), signal),
+      previous,
+      waits: true,
+    };
     const { endpoint, response } = await context.read<GetResponse>("Get", { resource }, options);
     const { lease } = response.state ?? {};
     const request = { prefix: resource, exact: true, afterRevision: response.revision ?? "0" };
-    const messages = watch(context, endpoint, request, signal);
+    const messages = watch(context, endpoint, request, deadline);
     let next = await messages.next();
     if (!next.done) {
       try {
@@ -67,26 +71,34 @@ async function* follow(context: Context, resource: string, signal?: AbortSignal)
       } finally {
         await messages.return("");
       }
-      [deadline, faults] = [monotonic() + timeout, 1];
+      [deadline, faults] = [context.deadline(timeout, signal), 1];
     }
-    signal?.throwIfAborted();
+    deadline.throwIfAborted();
     const message = `cannot watch ${resource}: ${next.value}`;
-    if (monotonic() >= deadline) throw new UnavailableError("UNREACHABLE", message);
+    if (deadline.isOver) throw new UnavailableError("UNREACHABLE", message);
     previous = endpoint;
-    await sleep(backoff(faults, unknown("fault", message)));
+    await deadline.sleep(backoff(faults, unknown("fault", message)));
   }
 }
 
-/** Yields the events of each message, and returns why the watch has ended. */
-async function* watch(context: Context, endpoint: Endpoint, message: object, signal?: AbortSignal) {
-  const request = { path: `${LEASE_SERVICE}Watch`, lane: "wait", message: () => message } as const;
+/** Yields the events of each message, and returns why the watch has ended. Only the signals of the deadline apply. */
+async function* watch(context: Context, endpoint: Endpoint, message: object, deadline: Deadline) {
+  const { transport, identity } = context.cluster;
+  const request = {
+    path: `${LEASE_SERVICE}Watch`,
+    lane: "wait",
+    clusterId: identity.id,
+    message: () => message,
+  } as const;
+  const { switched } = identity;
   let limit = context.settings.timeout / 3;
-  const outcome = await context.cluster.transport.stream(endpoint, request, limit).outcome;
+  const attempt = transport.stream(endpoint, request, limit);
+  const outcome = await attempt.outcome.finally(deadline.onAbort(attempt.abort, switched));
   if (outcome.failure) return outcome.failure.message;
   const stream = outcome.response;
   const abort = () => stream.destroy(new Error("no response"));
-  let cancelTimer = after(signal?.aborted ? 0 : limit, abort);
-  const stopListening = onAbort(signal, abort);
+  let cancelTimer = after(deadline.isAborted || switched.aborted ? 0 : limit, abort);
+  const stopListening = deadline.onAbort(abort, switched);
   try {
     for await (const { events = [], error } of envelopes(stream)) {
       cancelTimer();

@@ -1,8 +1,10 @@
+import { inBackground } from "./background.js";
 import { ATTEMPT_MAX, backoff, HEDGE_MAX } from "./call.js";
 import type { Claim } from "./claim.js";
 import { after, now, TICK } from "./clock.js";
 import type { Context } from "./context.js";
-import { type Endpoint, silence } from "./transport.js";
+import type { Endpoint } from "./endpoint.js";
+import { silence } from "./transport.js";
 import { encodeDuration, LEASE_SERVICE, type RenewResponse, renewalFailure } from "./wire.js";
 
 const BATCH_MAX = 1000;
@@ -33,25 +35,47 @@ const newSchedule = (claim: Claim): Schedule => ({ sendAt: claim.renewalDueAt - 
 
 /**
  * Renews all leases of a client in batches, and triggers their stop notices and expiries. Its timer keeps the process
- * alive while there is a lease, because an idle leader would otherwise exit.
+ * alive while there is a lease, because an idle leader would otherwise exit. That ends when the client is closed.
  */
 export class Renewer {
   readonly schedules = new Map<Claim, Schedule>();
   readonly #context: Context;
+  readonly #byResource = new Map<string, Set<Claim>>();
+  #onLastLease = () => {};
   #visitAt = Number.POSITIVE_INFINITY;
   #cancelTimer = () => {};
 
   constructor(context: Context) {
     this.#context = context;
+    context.cluster.identity.hasValidLease = () => [...this.schedules.keys()].some((claim) => claim.remaining() > 0);
+  }
+
+  /** Returns the granted claims on a resource that have no Cancel yet. */
+  claimsOn(resource: string): Claim[] {
+    return [...(this.#byResource.get(resource) ?? [])];
+  }
+
+  /** Gives each lease a stop notice. The promise resolves when the last one has ended. */
+  close(): Promise<void> {
+    for (const claim of this.schedules.keys()) claim.close();
+    this.#visitAt = Number.POSITIVE_INFINITY;
+    this.#visitBy(now()); // The new timer lets the process exit.
+    return new Promise((resolve) => {
+      this.#onLastLease = resolve;
+      if (this.schedules.size === 0) resolve();
+    });
   }
 
   add(claim: Claim): void {
-    this.#context.checkOpen();
+    const siblings = this.#byResource.get(claim.resource) ?? new Set();
+    this.#byResource.set(claim.resource, siblings.add(claim));
     if (this.schedules.size === 0) this.#context.pauses.restart();
     claim.startCauses(this.#context.pauses.total());
     claim.onFinish = () => {
       this.schedules.delete(claim);
+      if (siblings.delete(claim) && siblings.size === 0) this.#byResource.delete(claim.resource);
       if (this.schedules.size > 0) return;
+      this.#onLastLease();
       this.#cancelTimer();
       this.#visitAt = Number.POSITIVE_INFINITY;
     };
@@ -65,7 +89,7 @@ export class Renewer {
     if (this.schedules.size === 0 || Math.min(instant, time + TICK) >= this.#visitAt) return;
     this.#cancelTimer();
     this.#visitAt = Math.min(instant, time + TICK);
-    this.#cancelTimer = after(this.#visitAt - time, () => this.#visit());
+    this.#cancelTimer = inBackground(() => after(this.#visitAt - time, () => this.#visit(), !this.#context.isClosed));
   }
 
   #visit(): void {
@@ -73,6 +97,7 @@ export class Renewer {
     const time = now();
     let [next, isAnyDue] = [Number.POSITIVE_INFINITY, false];
     this.#visitAt = Number.POSITIVE_INFINITY;
+    this.#visitBy(next); // The next tick comes even if this one throws.
     for (const [claim, { sendAt }] of this.schedules) {
       isAnyDue = (claim.update(time) && sendAt <= time && time < claim.renewUntil) || isAnyDue;
     }
@@ -124,9 +149,10 @@ export class Renewer {
       requestIds: claims.map((claim) => claim.requestId),
       maxCommitDelay: encodeDuration(batch.commitDelay),
     });
-    const request = { path: `${LEASE_SERVICE}Renew`, lane: "renewal", message, isBackground: true } as const;
+    const { clusterId } = claims[0];
+    const request = { path: `${LEASE_SERVICE}Renew`, lane: "renewal", clusterId, message, isBackground: true } as const;
     const limit = Math.min(Math.max(...claims.map((claim) => claim.ttl)), ATTEMPT_MAX);
-    const outcome = await cluster.transport.post<RenewResponse>(endpoint, request, limit).outcome;
+    const outcome = await cluster.post<RenewResponse>(endpoint, request, limit).outcome;
     const time = now();
     let next = Number.POSITIVE_INFINITY;
     let delay: number | undefined;

@@ -1,18 +1,19 @@
 /// <reference lib="esnext.disposable" preserve="true" />
 
 import { types } from "node:util";
-import { Call, Cluster, orThrow } from "./call.js";
+import { callWhenReady, orThrow } from "./call.js";
 import { badField, check, checkKeys, checkResource, checkText } from "./checks.js";
 import { monotonic } from "./clock.js";
+import { Cluster } from "./cluster.js";
 import { type ClientConfig, withDefaults } from "./config.js";
-import { LeaseholdError, LeaseLostError, outcomeUnknown } from "./errors.js";
+import { Deadline } from "./deadline.js";
+import { LeaseholdError, LeaseLostError, outcomeUnknown, UnavailableError } from "./errors.js";
 import { checkGrant, type Grant } from "./grant.js";
+import { heldGrants } from "./held.js";
 import { Lease } from "./lease.js";
-import type { Endpoint } from "./transport.js";
-import { UnnumberedWriter, type WriteQueue } from "./unnumbered.js";
+import { STORE_SERVICE, STORES } from "./service.js";
+import { notSent, UnnumberedWriter, type WriteQueue } from "./unnumbered.js";
 import { CLOSED, decodeInteger, isFault, toError } from "./wire.js";
-
-const SERVICE = "/leasehold.store.v1.StoreService/";
 
 /** At most 1 MiB. A string is stored as UTF-8. */
 export type Value = string | Uint8Array;
@@ -36,12 +37,12 @@ export interface Entry {
   readonly token: number;
 }
 
-type StoreStatus = { databaseId?: string };
 type WireEntry = { key: string; value?: string; version?: string; token?: string };
 /** Builds the fields with the resource and the token. It is a function, because a renewal can return a new proof. */
 type Scope = () => object;
 
 const checkKey = (key: unknown) => checkText("the key", key, 1, 1024);
+const checkPrefix = (prefix: unknown) => checkText("the prefix", prefix, 0, 1024);
 
 function toEntry({ key, value = "", version, token }: WireEntry): Entry {
   const numbers = { version: decodeInteger("the version", version), token: decodeInteger("the token", token) };
@@ -69,75 +70,56 @@ function encodeMutation(mutation: Mutation): object {
 
 /** @internal */
 export class StoreCalls {
-  /** All stores must share this database, because each database has its own high-water marks. */
-  #databaseId?: string;
   /** The queues for writes without a sequence number. A queue exists only while it has writes. */
   readonly queues = new Map<string, WriteQueue>();
+  readonly closing = new AbortController();
 
   constructor(readonly stores: Cluster) {}
 
-  async get(scope: Scope, key: string): Promise<Entry | undefined> {
-    checkKey(key);
-    const { outcome } = await this.send<{ entry?: WireEntry }>("Get", () => ({ ...scope(), key }));
+  /** Returns a deadline that also ends when the store client is closed. */
+  deadline(timeout = this.stores.settings.timeout): Deadline {
+    return new Deadline(timeout, [this.closing.signal]);
+  }
+
+  /** No write is sent in the last tenth, because a timeout would make its outcome unknown. */
+  isEnough(timeLeft: number): boolean {
+    return timeLeft > this.stores.settings.timeout / 10;
+  }
+
+  scopeOf({ fenced_as, token, cluster_id, proof = "" }: Grant): object {
+    const clusterId = cluster_id || this.stores.settings.clusterId;
+    return { resource: fenced_as, token, clusterId, proof: Buffer.from(proof, "hex").toString("base64") };
+  }
+
+  async get(scope: Scope, key: string, deadline: Deadline): Promise<Entry | undefined> {
+    const { outcome } = await this.send<{ entry?: WireEntry }>("Get", () => ({ ...scope(), key }), deadline);
     const { entry } = orThrow(outcome).response;
     return entry && toEntry(entry);
   }
 
-  async list(scope: Scope, prefix: string): Promise<Entry[]> {
+  /** The deadline is for the first page. Each further page has a whole timeout, so that a list can have any length. */
+  async list(scope: Scope, prefix: string, deadline: Deadline): Promise<Entry[]> {
     type Page = { entries?: WireEntry[]; nextPageToken?: string };
-    checkText("the prefix", prefix, 0, 1024);
     const entries: Entry[] = [];
     let page: Page = {};
     do {
       const message = () => ({ ...scope(), prefix, pageSize: 1000, pageToken: page.nextPageToken });
-      page = orThrow((await this.send<Page>("List", message)).outcome).response;
+      const limit = page.nextPageToken ? deadline.restarted(this.stores.settings.timeout) : deadline;
+      page = orThrow((await this.send<Page>("List", message, limit)).outcome).response;
       entries.push(...(page.entries ?? []).map(toEntry));
     } while (page.nextPageToken);
     return entries;
   }
 
-  async send<T>(
-    method: string,
-    request: () => object,
-    mayRetry?: (unsettled: number) => boolean,
-    timeout = this.stores.settings.timeout,
-  ) {
-    for (let isFirst = true; ; isFirst = false) {
-      const databaseId = this.#databaseId ?? (await this.#findDatabase());
-      const deadline = monotonic() + timeout;
-      const message = () => ({ ...request(), databaseId });
-      const call = new Call<T>(this.stores, { path: SERVICE + method, deadline, message, mayRetry });
-      const outcome = await call.start();
-      // If all stores have a new database, it was restored, and its floor refuses the old tokens.
-      const isRestored = outcome.failure?.reason === "WRONG_DATABASE";
-      if (isRestored && this.#databaseId === databaseId) this.#databaseId = undefined;
-      if (!isRestored || !isFirst || call.unsettled > 0)
-        return { outcome, unsettled: call.unsettled, timeLeft: call.timeLeft };
-    }
-  }
-
-  /** Compares the databases of all stores that respond. */
-  async #findDatabase(): Promise<string> {
-    const deadline = monotonic() + this.stores.settings.timeout;
-    const options = { path: `${SERVICE}Status`, deadline, message: () => ({ onlyDatabaseId: true }) };
-    const first = await new Call<StoreStatus>(this.stores, options).run();
-    const ask = (store: Endpoint) =>
-      this.stores.transport.post<StoreStatus>(store, { ...options, lane: "call" }, 1000).outcome;
-    for (const other of await Promise.all(this.stores.endpoints.filter((store) => store !== first.endpoint).map(ask))) {
-      if (other.failure || other.response.databaseId === first.response.databaseId) continue;
-      const problem = `${first.endpoint.address} and ${other.endpoint.address} have different databases`;
-      throw new LeaseholdError(
-        "WRONG_DATABASE",
-        `${problem}, which do not fence each other; list only stores of one database`,
-      );
-    }
-    this.#databaseId ??= first.response.databaseId ?? "0";
-    return this.#databaseId;
+  /** All stores must share one database, because each database has its own high-water marks. */
+  send<T>(method: string, request: () => object, deadline: Deadline, mayRetry?: (unsettled: number) => boolean) {
+    const message = (databaseId: string) => ({ ...request(), databaseId });
+    return callWhenReady<T>(this.stores, { path: STORE_SERVICE + method, deadline, message, mayRetry });
   }
 }
 
-/** The last write of each lease. All handles of a lease share it, because its writes are numbered. */
-const lastWrites = new WeakMap<Lease, { sequence: number; ended?: Promise<unknown> }>();
+/** The writes of each lease. All handles of a lease share this state, because its writes are numbered. */
+const writesByLease = new WeakMap<Lease, { sequence: number; failedAt: number; ended?: Promise<unknown> }>();
 
 /**
  * Reads and writes the keys of one resource, and sends a fencing token with each request. Each slot has its own keys,
@@ -156,7 +138,7 @@ export class FencedStore {
   /** @internal */
   constructor(calls: StoreCalls, source: Lease | Grant) {
     this.#calls = calls;
-    this.#unnumbered = new UnnumberedWriter(calls);
+    this.#unnumbered = new UnnumberedWriter(calls, (timeout) => this.#deadline(timeout));
     this.#lease = source instanceof Lease ? source : undefined;
     this.#grant = () => (source instanceof Lease ? source.grant() : source);
   }
@@ -166,14 +148,14 @@ export class FencedStore {
    * which makes read-modify-write safe.
    */
   async get(key: string): Promise<Entry | undefined> {
-    const entry = await this.#read(() => this.#calls.get(this.#scope, key));
+    const entry = await this.#read(() => this.#calls.get(this.#scope, checkKey(key), this.#deadline()));
     if (entry) this.#unnumbered.observe(entry.version);
     return entry;
   }
 
   /** Like {@link Store.list}, with the protection of {@link get}. */
   async list(prefix = ""): Promise<Entry[]> {
-    const entries = await this.#read(() => this.#calls.list(this.#scope, prefix));
+    const entries = await this.#read(() => this.#calls.list(this.#scope, checkPrefix(prefix), this.#deadline()));
     for (const entry of entries) this.#unnumbered.observe(entry.version);
     return entries;
   }
@@ -206,12 +188,19 @@ export class FencedStore {
   async write(mutations: readonly Mutation[]): Promise<number> {
     const [lease, encoded] = [this.#lease, this.#encode(mutations)];
     if (!lease) return this.#send(encoded, 0, (unsettled) => unsettled === 0);
-    const { sequence, ended } = lastWrites.get(lease) ?? { sequence: 0 };
-    const version = Promise.resolve(ended).then(() => {
+    const writes = writesByLease.get(lease) ?? { sequence: 0, failedAt: Number.NEGATIVE_INFINITY };
+    const [calledAt, sequence] = [monotonic(), ++writes.sequence];
+    const version = Promise.resolve(writes.ended).then(() => {
       lease.check();
-      return this.#send(encoded, sequence + 1, () => lease.remaining() > 0);
+      // The wait for the turn counts only in an outage, so that a long queue is no error.
+      const timeout = this.#calls.stores.settings.timeout - (writes.failedAt > calledAt ? monotonic() - calledAt : 0);
+      if (!this.#calls.isEnough(timeout)) throw notSent();
+      return this.#send(encoded, sequence, () => lease.remaining() > 0, timeout);
     });
-    lastWrites.set(lease, { sequence: sequence + 1, ended: Promise.allSettled([version]) });
+    writes.ended = version.catch((error) => {
+      if (error instanceof UnavailableError) writes.failedAt = monotonic();
+    });
+    writesByLease.set(lease, writes);
     return version;
   }
 
@@ -244,16 +233,23 @@ export class FencedStore {
     return mutations.map(encodeMutation);
   }
 
-  readonly #scope: Scope = () => {
-    const { fenced_as, token, cluster_id, proof = "" } = this.#grant();
-    return { resource: fenced_as, token, clusterId: cluster_id, proof: Buffer.from(proof, "hex").toString("base64") };
-  };
+  readonly #scope: Scope = () => this.#calls.scopeOf(this.#grant());
 
-  async #send(mutations: object[], sequence: number, mayRetry?: (unsettled: number) => boolean): Promise<number> {
+  /** Closing the store client does not end the calls under a lease, because its work must be able to save its state. */
+  #deadline(timeout = this.#calls.stores.settings.timeout): Deadline {
+    return this.#lease ? new Deadline(timeout) : this.#calls.deadline(timeout);
+  }
+
+  async #send(
+    mutations: object[],
+    sequence: number,
+    mayRetry?: (unsettled: number) => boolean,
+    timeout?: number,
+  ): Promise<number> {
     const message = () => ({ ...this.#scope(), sequence, mutations });
     const { outcome, unsettled } = await (sequence === 0
       ? this.#unnumbered.send(this.#grant(), message, mayRetry)
-      : this.#calls.send<{ revision?: string }>("Write", message, mayRetry));
+      : this.#calls.send<{ revision?: string }>("Write", message, this.#deadline(timeout), mayRetry));
     if (!outcome.failure) {
       const revision = decodeInteger("the version", outcome.response.revision);
       this.#unnumbered.observe(revision);
@@ -303,7 +299,7 @@ export class Store implements Disposable {
    * @throws LeaseholdError with the reason `BAD_FIELD`
    */
   constructor(config: ClientConfig = {}) {
-    this.#calls = new StoreCalls(new Cluster(withDefaults(config), "stores"));
+    this.#calls = new StoreCalls(new Cluster(withDefaults(config), STORES));
   }
 
   /**
@@ -321,11 +317,13 @@ export class Store implements Disposable {
   }
 
   /**
-   * Reads a key without a lease. If a write depends on the value, use {@link FencedStore.get}, because an earlier holder
-   * can still change the value after this read.
+   * Reads a key. If this process holds the resource, the read is fenced as {@link FencedStore.get} is: by a valid lease
+   * of any client in this thread, or else by the grant of `leasehold lock`. If the store refuses that token, the read is
+   * repeated without it. So it never ends a lease.
    */
   async get(resource: string, key: string): Promise<Entry | undefined> {
-    return this.#calls.get(this.#scope(resource), key);
+    checkKey(key);
+    return this.#read(resource, (scope, deadline) => this.#calls.get(scope, key, deadline));
   }
 
   /**
@@ -333,12 +331,17 @@ export class Store implements Disposable {
    * time, so a longer list is not a snapshot.
    */
   async list(resource: string, prefix = ""): Promise<Entry[]> {
-    return this.#calls.list(this.#scope(resource), prefix);
+    checkPrefix(prefix);
+    return this.#read(resource, (scope, deadline) => this.#calls.list(scope, prefix, deadline));
   }
 
-  /** Makes all calls fail with the reason `CLOSED`. An idle client lets the process exit without this call. */
+  /**
+   * Closes the idle connections, and makes calls fail with the reason `CLOSED`. The handles for a `Lease` work until it
+   * ends, so that its work can save its state. An idle client lets the process exit without this call.
+   */
   close(): void {
-    this.#calls.stores.transport.close();
+    this.#calls.closing.abort();
+    this.#calls.stores.close();
   }
 
   /** Calls {@link close}. */
@@ -346,8 +349,16 @@ export class Store implements Disposable {
     this.close();
   }
 
-  #scope(resource: string): Scope {
-    const fields = { resource: checkResource(resource), clusterId: this.#calls.stores.settings.clusterId };
-    return () => fields;
+  async #read<T>(resource: string, read: (scope: Scope, deadline: Deadline) => Promise<T>): Promise<T> {
+    const deadline = this.#calls.deadline();
+    for (const grant of heldGrants(checkResource(resource))) {
+      try {
+        return await read(() => this.#calls.scopeOf(grant), deadline);
+      } catch (error) {
+        // After an outage, a read without the token could return a value that an earlier holder still changes.
+        if (!(error instanceof LeaseholdError) || error instanceof UnavailableError) throw error;
+      }
+    }
+    return read(() => ({ resource, clusterId: this.#calls.stores.settings.clusterId }), deadline);
   }
 }

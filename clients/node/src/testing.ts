@@ -130,11 +130,13 @@ export class TestCluster implements AsyncDisposable {
     return acquired;
   }
 
-  /** Closes the clients, and ends the servers. */
+  /** Abandons the leases of the clients, closes the clients, and ends the servers. */
   async close(): Promise<void> {
     this.reconnect(); // The client would otherwise wait for its timeout.
+    const clients = [this.client, this.#rival];
     try {
-      await Promise.all([this.client.close(), this.#rival.close()]);
+      for (const client of clients) Client.abandonLeases(client);
+      await Promise.all(clients.map((client) => client.close()));
     } finally {
       this.store.close();
       this.#relay.close();

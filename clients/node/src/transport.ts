@@ -3,16 +3,14 @@
 
 import http from "node:http";
 import https from "node:https";
+import { isIP } from "node:net";
 import type { SecureContext } from "node:tls";
-import { badField } from "./checks.js";
 import { after, format, monotonic, now, within } from "./clock.js";
 import type { Settings } from "./config.js";
 import { Credentials } from "./credentials.js";
-import { Limiter } from "./limiter.js";
+import { CALLS_MAX, type Endpoint } from "./endpoint.js";
 import { CLOSED, decodeFailure, type Failure, notApplied, unknown } from "./wire.js";
 
-/** Without this limit for each endpoint, thousands of calls would time out together, and overload the node. */
-const CALLS_MAX = 32;
 /** How long a paced request counts for the limit of its endpoint, unless it is answered earlier. */
 const PACE = 50;
 /** How long the client uses its previous TLS files after the new ones have failed. */
@@ -21,29 +19,6 @@ const CERTIFICATE_HINT = "; check that the servers trust the certificate in LEAS
 
 /** A class of traffic with its own connections. Only ordinary calls are limited. */
 export type Lane = "call" | "wait" | "renewal";
-
-/** The address of a node, of a store, or of a load balancer in front of them. */
-export class Endpoint {
-  readonly host: string;
-  readonly port: number;
-  readonly address: string;
-  readonly pacer = new Limiter(CALLS_MAX);
-  /** When the last definite response arrived, by the monotonic clock. */
-  answeredAt = Number.NEGATIVE_INFINITY;
-
-  constructor(text: string, usesTls: boolean) {
-    const pattern = `^(?:${usesTls ? "https" : "http"}://)?((?:([\\w.-]+)|\\[([\\da-f:.]+)\\]):(\\d+))/?$`;
-    const [, address, name, ip, port] = text.trim().match(new RegExp(pattern, "i")) ?? [];
-    this.address = address;
-    this.host = name ?? ip;
-    this.port = Number(port);
-    if (!(this.port > 0 && this.port < 65_536)) {
-      const hint = usesTls ? "this client uses TLS" : "for https://, set LEASEHOLD_CA";
-      // A query may contain a secret.
-      throw badField("an endpoint", JSON.stringify(text.replace(/\?.*/s, "?...")), `host:port; ${hint}`);
-    }
-  }
-}
 
 /** `sent` is the lease clock's reading before the request of this response was sent. */
 export type Answer<T> = { endpoint: Endpoint; sent: number; response: T; failure?: undefined };
@@ -63,6 +38,8 @@ export interface Request {
   lane: Lane;
   /** Builds the message for each attempt. */
   message(): object;
+  /** Only the nodes of this cluster accept the request. */
+  clusterId?: string;
   /** Whether the request lets the process exit. */
   isBackground?: boolean;
   /** For the first polls of a waiter, because thousands of handshakes at once would block the event loop. */
@@ -79,12 +56,12 @@ export const silence = (endpoint: Endpoint, waited: number) =>
   unknown("silence", `no response from ${endpoint.address} for ${format(waited)}`);
 
 export class Transport {
-  /** If it is not empty, only the nodes of this cluster accept a request. */
-  clusterId = "";
   readonly credentials: Credentials;
 
   readonly #settings: Settings;
+  /** Each function aborts an attempt. */
   readonly #open = new Set<() => void>();
+  readonly #inBackground = new WeakSet<() => void>();
   #isClosed = false;
   #latest?: Pools;
   /** The last pools that got a response. */
@@ -96,11 +73,11 @@ export class Transport {
     this.credentials = new Credentials(settings);
   }
 
-  /** Starts a unary call. The server's timeout is `limit`, and ours is 1 s longer. */
-  post<T>(endpoint: Endpoint, request: Request, limit: number): Attempt<T> {
+  /** Starts a unary call. The server's timeout is `limit`, and ours is longer by `patience`. */
+  post<T>(endpoint: Endpoint, request: Request, limit: number, patience = 1000): Attempt<T> {
     const headers = { "content-type": "application/json", "connect-timeout-ms": Math.ceil(limit) };
     const body = () => JSON.stringify(request.message());
-    return this.#start(endpoint, request, headers, body, limit + 1000, (response) => readJson(response));
+    return this.#start(endpoint, request, headers, body, limit + patience, (response) => readJson(response));
   }
 
   /** Starts a stream. The outcome comes with its headers, and the caller must destroy the response. */
@@ -108,24 +85,14 @@ export class Transport {
     const envelope = Buffer.from(`\0\0\0\0\0${JSON.stringify(request.message())}`);
     envelope.writeUInt32BE(envelope.length - 5, 1);
     const headers = { "content-type": "application/connect+json" };
-    return this.#start(
-      endpoint,
-      request,
-      headers,
-      () => envelope,
-      timeout,
-      async (response) => {
-        const abort = () => response.destroy();
-        this.#open.add(abort);
-        return response.on("close", () => this.#open.delete(abort));
-      },
-    );
+    const body = () => envelope;
+    return this.#start(endpoint, request, headers, body, timeout, async (response) => response);
   }
 
   /** Returns whether this lane has a connection to the endpoint. */
-  isConnected(lane: Lane, { host, port }: Endpoint): boolean {
+  isConnected(lane: Lane, { ip, name: { port } }: Endpoint): boolean {
     const { sockets, freeSockets } = this.#pools()[lane];
-    return Object.keys({ ...sockets, ...freeSockets }).some((name) => name.startsWith(`${host}:${port}:`));
+    return Object.keys({ ...sockets, ...freeSockets }).some((name) => name.startsWith(`${ip}:${port}:`));
   }
 
   /** Closes idle connections after a timeout, because a NAT or a load balancer may have lost them all. */
@@ -133,15 +100,16 @@ export class Transport {
     for (const lane of lanes) closeIdle(this.#pools()[lane]);
   }
 
+  /** Aborts the background requests. From now on, each connection is closed as soon as it is idle. */
   close(): void {
     this.#isClosed = true;
-    for (const abort of this.#open) abort();
-    for (const pools of [this.#latest, this.#proven]) for (const agent of agents(pools)) agent.destroy();
+    for (const abort of this.#open) if (this.#inBackground.has(abort)) abort();
+    for (const pools of [this.#latest, this.#proven]) retire(pools);
   }
 
   #start<T>(
     endpoint: Endpoint,
-    { path, lane, isBackground, isPaced }: Request,
+    { path, lane, clusterId, isBackground, isPaced }: Request,
     headers: http.OutgoingHttpHeaders,
     body: () => string | Buffer,
     timeout: number,
@@ -169,8 +137,10 @@ export class Transport {
       this.credentials.reloadSoon();
       const [{ bearer }, pools, sent] = [this.credentials, this.#pools(), now()];
       if (bearer) headers.authorization = `Bearer ${bearer}`;
-      if (this.clusterId) headers["leasehold-cluster-id"] = this.clusterId;
-      const options = { host: endpoint.host, port: endpoint.port, path, method: "POST", headers, agent: pools[lane] };
+      if (clusterId) headers["leasehold-cluster-id"] = clusterId;
+      const { host, port, address } = endpoint.name;
+      const target = { host: endpoint.ip, port, servername: isIP(host) ? "" : host, agent: pools[lane] };
+      const options = { ...target, path, method: "POST", headers: { ...headers, host: address } };
       let outcome: Outcome<T>;
       try {
         const response = await new Promise<http.IncomingMessage>((onResponse, onError) => {
@@ -195,10 +165,10 @@ export class Transport {
       return this.credentials.bearer !== bearer && this.#open.has(abort) ? send() : outcome;
     };
     this.#open.add(abort);
-    const sendPaced = async () => this.#open.has(abort) && within(PACE, send().then(settle));
-    if (this.#isClosed) abort();
-    else if (isPaced) endpoint.pacer.submit(sendPaced);
-    else void send().then(settle);
+    if (isBackground) this.#inBackground.add(abort);
+    const run = () => send().then(settle, (error) => giveUp(unknown("fault", `${endpoint.address}: ${error}`)));
+    if (isPaced) endpoint.pacer.submit(async () => this.#open.has(abort) && within(PACE, run()));
+    else void run();
     return attempt;
   }
 
@@ -210,6 +180,7 @@ export class Transport {
         new (tls ? https : http).Agent({ keepAlive: true, maxSockets, maxFreeSockets: CALLS_MAX, secureContext: tls });
       this.#fallBackUntil = 0;
       this.#latest = { tls, call: agent(CALLS_MAX), wait: agent(), renewal: agent() };
+      if (this.#isClosed) retire(this.#latest);
     }
     return (monotonic() < this.#fallBackUntil && this.#proven) || this.#latest;
   }
@@ -221,10 +192,9 @@ export class Transport {
   }
 
   #broken(endpoint: Endpoint, pools: Pools, error: NodeJS.ErrnoException): Failure {
-    // A host with several addresses has an error for each.
-    const { syscall, code = "", message }: NodeJS.ErrnoException = (error as AggregateError).errors?.[0] ?? error;
+    const { syscall, code = "", message } = error;
     const problem = `${endpoint.address}: ${message.trim()}`;
-    if (syscall === "connect" || syscall === "getaddrinfo") return notApplied("fault", "UNREACHABLE", problem);
+    if (syscall === "connect") return notApplied("fault", "UNREACHABLE", problem);
     // The client alternates between its new and its old TLS files, because the servers may not trust the new ones yet.
     const areNew = !!this.#proven && pools === this.#latest && pools !== this.#proven;
     this.#fallBackUntil = areNew ? monotonic() + FALLBACK : 0;

@@ -1,4 +1,5 @@
 import { monotonic, sleep } from "./clock.js";
+import type { Deadline } from "./deadline.js";
 import { UnavailableError } from "./errors.js";
 import type { Grant } from "./grant.js";
 import type { StoreCalls } from "./store.js";
@@ -30,10 +31,12 @@ export interface WriteQueue {
  */
 export class UnnumberedWriter {
   readonly #calls: StoreCalls;
+  readonly #deadline: (timeout: number) => Deadline;
   #revision = 0;
 
-  constructor(calls: StoreCalls) {
+  constructor(calls: StoreCalls, deadline: (timeout: number) => Deadline) {
     this.#calls = calls;
+    this.#deadline = deadline;
   }
 
   /** Records a revision of the handle's resource, or the version of one of its keys. */
@@ -60,13 +63,8 @@ export class UnnumberedWriter {
       this.observe(queue.revision);
       // The wait for the turn counts only in an outage, so that a long queue is no error.
       const timeout = this.#calls.stores.settings.timeout - (queue.failedAt > calledAt ? monotonic() - calledAt : 0);
-      if (!this.#isEnough(timeout)) {
-        throw new UnavailableError(
-          "UNREACHABLE",
-          "the write was not sent, because an earlier one got no definite answer",
-        );
-      }
-      const result = await this.#sendWithin(timeout, message, mayRetry);
+      if (!this.#calls.isEnough(timeout)) throw notSent();
+      const result = await this.#sendWithin(this.#deadline(timeout), message, mayRetry);
       if (result.outcome.failure && isFault(result.outcome.failure)) queue.failedAt = monotonic();
       return result;
     } catch (error) {
@@ -80,17 +78,17 @@ export class UnnumberedWriter {
   }
 
   /** Sends the write again after each CONCURRENT_WRITE, until the timeout has passed. */
-  async #sendWithin(timeout: number, message: () => object, mayRetry?: MayRetry) {
-    for (let [timeLeft, unsettled] = [timeout, 0]; ; ) {
+  async #sendWithin(deadline: Deadline, message: () => object, mayRetry?: MayRetry) {
+    for (let unsettled = 0; ; ) {
       const unchangedSince = this.#revision;
       const request = () => ({ ...message(), unchangedSince });
-      const { outcome, ...call } = await this.#calls.send<{ revision?: string }>("Write", request, mayRetry, timeLeft);
-      [timeLeft, unsettled] = [call.timeLeft, unsettled + call.unsettled];
+      const { outcome, ...call } = await this.#calls.send<{ revision?: string }>("Write", request, deadline, mayRetry);
+      unsettled += call.unsettled;
       if (!outcome.failure) {
         this.observe(decodeInteger("the version", outcome.response.revision));
       } else if (
         outcome.failure.reason === "CONCURRENT_WRITE" &&
-        this.#isEnough(timeLeft) &&
+        this.#calls.isEnough(deadline.timeLeft) &&
         mayRetry?.(unsettled) !== false
       ) {
         this.observe(decodeInteger("the revision", outcome.failure.metadata?.revision));
@@ -99,9 +97,7 @@ export class UnnumberedWriter {
       return { outcome, unsettled };
     }
   }
-
-  /** No write is sent in the last tenth, because a timeout would make its outcome unknown. */
-  #isEnough(timeLeft: number): boolean {
-    return timeLeft > this.#calls.stores.settings.timeout / 10;
-  }
 }
+
+export const notSent = () =>
+  new UnavailableError("UNREACHABLE", "the write was not sent, because an earlier one got no definite answer");

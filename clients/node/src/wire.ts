@@ -90,6 +90,14 @@ export const CLOSED: Failure = {
   mayBeApplied: true,
 };
 
+/** Ends the calls for a cluster or a database that the client has left. */
+export const SWITCHED: Failure = {
+  kind: "fault",
+  reason: "OTHER_CLUSTER",
+  message: "the cluster was restored or replaced during the call",
+  mayBeApplied: true,
+};
+
 /** Status codes by name, and by number as in the result of a renewal. */
 const FAULT_CODES = "canceled 1 unknown 2 deadline_exceeded 4 internal 13 unavailable 14 data_loss 15".split(" ");
 const REJECTIONS = ["NOT_AUTHENTICATED", "OTHER_CLUSTER", "WRONG_DATABASE"];
@@ -110,7 +118,6 @@ export function decodeFailure(error: WireError, server: string): Failure {
   // A grace period can last for hours, so only an acquire that waits retries it.
   const isFault = FAULT_CODES.includes(`${code}`) || (!mayBeApplied && retryAfter > 0 && reason !== "GRACE_PERIOD");
   const kind = REJECTIONS.includes(reason) ? "rejection" : isFault ? "fault" : "refusal";
-  if (reason === "OTHER_CLUSTER") message += "; if the cluster was restored or replaced, restart this application";
   if (kind !== "refusal") message = `${server}: ${message} (${reason})`;
   return { kind, reason, message, mayBeApplied, metadata, retryAfter };
 }

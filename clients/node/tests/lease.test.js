@@ -186,7 +186,7 @@ describe("leases", { concurrency: 4 }, () => {
     const [proxy, client] = await viaProxy();
     proxy.edit = (response) => (response.includes("validFor") ? null : response);
     const job = client.acquire("a", { ttl: 1000, holdAtLeast: HOUR });
-    await assert.rejects(job, { name: "UnavailableError", message: /before its grant/ });
+    await assert.rejects(job, { name: "UnavailableError", message: /own lost lease or unused grant/ });
   });
 
   test("run with several resources fails if one of them gets a stop notice", async (cluster) => {

@@ -27,6 +27,7 @@ export function test(name, body) {
       });
       cleanups.push(async () => {
         proxy.edit = (response) => response;
+        if (Class === Client) Client.abandonLeases(client);
         await client.close();
         proxy.close();
       });
