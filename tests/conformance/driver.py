@@ -160,6 +160,8 @@ class Driver:
         self.lost_at, self.notices, self.leaders, self.outages, self.bad_lines = {}, {}, [], set(), []
         # The error that has ended each observer, by the id of its request.
         self.failures = {}
+        # No response or event is recorded while another thread holds this lock.
+        self.receiving = threading.Lock()
         threading.Thread(target=self._read, daemon=True).start()
         # Wait for the driver to start, so that a slow startup does not count towards its first real request.
         self.send("suspend", duration=0).wait(testkit.TIMEOUT)
@@ -167,7 +169,8 @@ class Driver:
     def _read(self):
         for line in self.process.stdout:
             try:
-                self._receive(json.loads(line))
+                with self.receiving:
+                    self._receive(json.loads(line))
             except (ValueError, KeyError, AttributeError, TypeError):
                 self.bad_lines.append(line)
         for request in list(self.open.values()):

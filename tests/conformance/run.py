@@ -3,15 +3,18 @@
 
 tests/conformance/run.py -- target/debug/examples/conformance-driver
 tests/conformance/run.py --only 3,7 -- python3 my_driver.py
+tests/conformance/run.py --seeds 100..120 --jobs 8 -- python3 my_driver.py
 """
 
 import argparse
 import json
 import os
+import re
 import shutil
 import threading
 import time
 import traceback
+from collections import Counter
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -26,11 +29,14 @@ import upgrade_scenarios  # noqa: F401, because it adds to SCENARIOS
 import waiter_scenarios  # noqa: F401, because it adds to SCENARIOS
 from driver import clear_environment, expect
 from scenarios import SCENARIOS
+from sequence import sequence
 from testbed import Testbed, in_background
 from testkit import Failure
 
 # A tmpfs, where an fsync takes no time.
 MEMORY = Path("/dev/shm")
+# The generated sequences that run with the scenarios.
+SEEDS = range(1, 4)
 
 # Only two clusters start at a time, to leave CPU time for the running scenarios.
 _starts = threading.Semaphore(2)
@@ -48,9 +54,9 @@ def failures_of(step):
     return []
 
 
-def run_and_check(scenario, testbed):
-    """Runs the scenario and then the oracles. Returns the failure messages."""
-    problems = failures_of(lambda: scenario.run(testbed)) + failures_of(testbed.rival.verify)
+def run_and_check(scenario, testbed, figures):
+    """Runs the scenario and then the oracles, and adds to the figures. Returns the failure messages."""
+    problems = failures_of(lambda: figures.update(scenario.run(testbed) or {"scenarios": 1})) + failures_of(testbed.rival.verify)
     for group in testbed.groups:
         problems += failures_of(group.verify)
     if not problems:
@@ -66,13 +72,14 @@ def run(scenario, directory, options, places):
     """Runs and reports one scenario. Returns its figures, or None if it has failed."""
     with places, ExitStack() as stack:
         with _starts:
-            testbed = Testbed(stack, directory / str(scenario.number), options.leasehold, options.driver, options.has_shards, **scenario.cluster)
-        began = time.monotonic()
-        problems = run_and_check(scenario, testbed)
+            home = directory / str(scenario.number).replace(" ", "-")
+            testbed = Testbed(stack, home, options.leasehold, options.driver, options.has_shards, **scenario.cluster)
+        began, figures = time.monotonic(), Counter()
+        problems = run_and_check(scenario, testbed, figures)
     name = scenario.run.__name__.replace("_", " ")
     line = f"{scenario.number:2} {'FAILED' if problems else 'passed'} {time.monotonic() - began:3.0f} s  {name}"
     print("\n".join([line, *problems]).replace("\n", "\n     ") + "\n", end="", flush=True)
-    return None if problems else {"scenarios": 1, "leases": len(testbed.leases), "rival_attempts": testbed.rival.attempts}
+    return None if problems else figures + Counter(leases=len(testbed.leases), rival_attempts=testbed.rival.attempts)
 
 
 def parse_options():
@@ -82,14 +89,29 @@ def parse_options():
             raise argparse.ArgumentTypeError(f"got {text!r}; use numbers from 1 to {len(known)}, such as 3,7")
         return [scenario for number, scenario in known.items() if number in text.split(",")]
 
+    def seeds(text):
+        if text == "fixed":
+            return SEEDS
+        if not re.fullmatch(r"\d+(\.\.\d+)?(,\d+(\.\.\d+)?)*", text):
+            raise argparse.ArgumentTypeError(f"got {text!r}; use seeds or ranges without their end, such as 3,7 or 100..120")
+        ranges = [[int(number) for number in part.split("..")] for part in text.split(",")]
+        if not (found := {seed for first, *end in ranges for seed in range(first, end[0] if end else first + 1)}):
+            raise argparse.ArgumentTypeError(f"got {text!r}, which has no seed; a range does not include its end")
+        return sorted(found)
+
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("driver", nargs="+", metavar="DRIVER", help="the driver's command, after --")
     parser.add_argument("--leasehold", default=testkit.LEASEHOLD, metavar="BINARY", help="by default $LEASEHOLD_BINARY, or the release build")
-    parser.add_argument("--only", type=chosen, default=SCENARIOS, metavar="N,...", help="run only these scenarios")
+    parser.add_argument("--only", type=chosen, default=[], metavar="N,...", help="run only these scenarios")
+    parser.add_argument(
+        "--seeds", type=seeds, default=[], metavar="N,A..B", help="run only the generated sequences with these seeds, or the `fixed` ones"
+    )
     parser.add_argument("--without-shards", dest="has_shards", action="store_false", help="for a library that has no shards")
-    parser.add_argument("--jobs", type=int, default=len(SCENARIOS), metavar="N", help="run only this many scenarios at a time")
+    parser.add_argument("--jobs", type=int, default=len(SCENARIOS) + len(SEEDS), metavar="N", help="run only this many scenarios at a time")
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the figures to this file")
     options = parser.parse_args()
+    if not (options.only or options.seeds):
+        options.only, options.seeds = SCENARIOS, SEEDS
     for program in (options.leasehold, options.driver[0]):
         if not shutil.which(program):
             parser.error(f"{program} is no program; build it first, as tests/conformance/README.md shows")
@@ -102,7 +124,7 @@ def main():
     skipped = [it for it in options.only if not options.has_shards and it.run.__module__ == shard_scenarios.__name__]
     if skipped:
         print(f"skipped, because they need shards: {','.join(str(it.number) for it in skipped)}", flush=True)
-    chosen = [it for it in options.only if it not in skipped]
+    chosen = [it for it in options.only if it not in skipped] + [sequence(seed) for seed in options.seeds]
     groups = [[it for it in chosen if not it.runs_alone], *([it] for it in chosen if it.runs_alone)]
     results, places = {}, threading.Semaphore(max(options.jobs, 1))
     with testkit.temporary_directory(MEMORY if os.access(MEMORY, os.W_OK) else None) as directory:
@@ -112,11 +134,14 @@ def main():
             results |= {number: future.result() for number, future in runs.items()}
     passed = [figures for figures in results.values() if figures]
     if options.json:
-        names = ("scenarios", "leases", "rival_attempts")
-        options.json.write_text(json.dumps({name: sum(figures[name] for figures in passed) for name in names}))
-    print(f"{len(passed)} of {len(results)} scenarios passed in {time.monotonic() - began:.0f} s", flush=True)
-    failed = ",".join(str(number) for number, figures in results.items() if not figures)
-    expect(not failed, f"to repeat the failed scenarios, add --only {failed}")
+        options.json.write_text(json.dumps(sum(passed, Counter())))
+    print(f"{len(passed)} of {len(results)} scenarios and sequences passed in {time.monotonic() - began:.0f} s", flush=True)
+    failed = {
+        "--only": [it.number for it in options.only if it in chosen and not results[it.number]],
+        "--seeds": [seed for seed in options.seeds if not results[sequence(seed).number]],
+    }
+    repeat = " ".join(f"{option} {','.join(map(str, numbers))}" for option, numbers in failed.items() if numbers)
+    expect(not repeat, f"to repeat what has failed, use {repeat}")
 
 
 if __name__ == "__main__":

@@ -17,7 +17,9 @@ from relay import CONTROL, REQUESTS, RESPONSES
 
 
 class Scenario(NamedTuple):
-    number: int
+    """`run` takes the testbed, and may return figures. A generated sequence has its seed in place of the number, such as "seed 7"."""
+
+    number: int | str
     run: Callable
     runs_alone: bool
     cluster: dict
