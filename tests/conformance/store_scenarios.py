@@ -189,11 +189,6 @@ def a_plain_read_under_a_lease_shuts_out_the_previous_holder(testbed):
         driver.reads(name, "owner", "old")
         expect("code" in cluster.call_store("Write", ["STALE_TOKEN"], **write), f"the previous holder has written to {name!r} after the read")
 
-    # The store refuses this lease's token.
-    cluster.restart_store(testbed.stack, LEASEHOLD__FLOOR=str(lease.token + 2**45))
-    driver.reads(name, "owner", "old")
-    testbed.stays_held(0, lease)
-
     # After a restart, the store can check no token without the cluster.
     cluster.nodes[0].process.send_signal(signal.SIGSTOP)
     try:
@@ -201,3 +196,8 @@ def a_plain_read_under_a_lease_shuts_out_the_previous_holder(testbed):
         driver.send("read", resource=name, key="owner").fails("UNAVAILABLE")
     finally:
         cluster.nodes[0].process.send_signal(signal.SIGCONT)
+
+    # The store refuses this lease's token.
+    cluster.restart_store(testbed.stack, LEASEHOLD__FLOOR=str(lease.token + 2**45))
+    driver.reads(name, "owner", "old")
+    testbed.stays_held(0, lease)
