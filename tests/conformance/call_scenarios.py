@@ -53,15 +53,18 @@ def close_gives_notice_and_the_lease_is_renewed_until_the_work_ends_it(testbed):
 @scenario(74)
 def the_lock_delay_of_an_unused_grant_is_an_outage_until_another_client_holds_the_resource(testbed):
     cluster, driver = testbed.cluster, testbed.connected_driver()
-    # The grant's response arrives after the lease has expired, or never.
-    for resource, end in ("late", testbed.resume), ("lost", testbed.reset):
+    # The grant's response arrives after the lease has expired, or never. A cancelled acquire does not even learn that it had a grant.
+    for resource, end in ("late", testbed.resume), ("lost", testbed.reset), ("cancelled", testbed.reset):
         testbed.hold(RESPONSES)
         request = driver.start_acquire(resource, 1_000, hold_at_least=HOUR)
         wait_for(lambda: cluster.token(resource) or cluster.count(resource, "lockDelayCount"), "the grant")
         testbed.hold(REQUESTS, RESPONSES)
         testbed.wait_for_count(resource, "lockDelayCount", 1)
+        if resource == "cancelled":
+            driver.send("cancel", of=request.id).succeeds()
+            request.wait()
         end()
-        request.fails("UNAVAILABLE")
+        request.fails("CANCELLED" if resource == "cancelled" else "UNAVAILABLE")
         driver.start_acquire(resource).fails("UNAVAILABLE", naming="this client")
         driver.start_acquire(resource, wait=100).fails("UNAVAILABLE", naming="this client")
 

@@ -370,10 +370,13 @@ def only_the_release_of_a_valid_lease_skips_the_lock_delay(testbed):
 
     acquire("released").send("release").succeeds()
     acquire("abandoned").send("abandon").succeeds()
+    driver.start_acquire("abandoned").fails("IN_LOCK_DELAY")
     lease = acquire("lost")
     driver.suspend(HOUR)
     testbed.wait_for_count("lost", "holderCount", 0)
     lease.send("release").fails("LOST")
+    # The application has not asked for this lock-delay, and no other client runs the job.
+    driver.start_acquire("lost").fails("UNAVAILABLE")
     lease = acquire("released-too-late")
     driver.suspend(HOUR)
     lease.send("release").fails("LOST")
@@ -381,9 +384,6 @@ def only_the_release_of_a_valid_lease_skips_the_lock_delay(testbed):
 
     for resource, count in [("released", 0), ("abandoned", 1), ("lost", 1), ("released-too-late", 1)]:
         expect(testbed.cluster.count(resource, "lockDelayCount") == count, f"{resource!r} must have {count} lock-delays")
-    driver.start_acquire("abandoned").fails("IN_LOCK_DELAY")
-    # The application has not asked for this lock-delay, and no other client runs the job.
-    driver.start_acquire("lost").fails("UNAVAILABLE")
 
 
 @scenario(20, settings='[cluster]\nrequest_id_retention = "2s"\n')

@@ -8,11 +8,11 @@ from collections.abc import Callable
 from typing import Any
 
 from cluster import BEARER_TOKEN, WAIT_TIMEOUT, replace_file
-from driver import FOREVER, HOUR, Lease, Request
+from driver import FOREVER, Lease, Request
 from oracle import HELD, TIMEOUT, Claim, Oracle, Span
 from relay import REQUESTS, RESPONSES
 from scenarios import Scenario
-from steps import SHORT_TTL, Generator, Step
+from steps import LONG_TTL, SHORT_TTL, Generator, Step
 from testbed import REFUSALS, Testbed
 from testkit import Failure
 
@@ -189,7 +189,7 @@ class Player:
         self._claim("acquire_all", **fields)
 
     def retry(self, of: int) -> None:
-        self.acquire(resource=self._claim_of(of).resources[0], ttl=HOUR, wait=0)
+        self.acquire(resource=self._claim_of(of).resources[0], ttl=LONG_TTL, wait=0)
 
     def cancel(self, of: int) -> None:
         claim = self._claim_of(of)
@@ -319,7 +319,7 @@ class Player:
         def has_switched() -> bool:
             for claim in self._live():
                 if claim.is_live and min(claim.tokens.values()) < self.first_token:
-                    self._end_lease(claim, "release") if claim.lease and by == "release" else self.suspend(HOUR)
+                    self._end_lease(claim, "release") if claim.lease and by == "release" else self.suspend(LONG_TTL)
             probe = self._claim("acquire", resource=next(self.fresh_names), ttl=SHORT_TTL, wait=0)
             self._wait(lambda: probe.request.answer, "the end of a try-lock")
             self._observe()

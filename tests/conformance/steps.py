@@ -9,6 +9,9 @@ from relay import REQUESTS, RESPONSES
 
 # The ttl of the leases that an outage or a pause outlasts. No sequence requires that a lease stays held.
 SHORT_TTL = 2_000
+# The ttl of the leases that only a suspension ends. All suspensions together are shorter than a lock-delay of an hour, because they
+# do not move the cluster's clock, and a library may forget a lock-delay that must have passed.
+LONG_TTL = 300_000
 
 
 class Step(NamedTuple):
@@ -55,7 +58,7 @@ class Generator:
     def begin_episode(self) -> list[int]:
         """Chooses new resources, because a lock-delay lasts for the rest of the sequence. Returns the steps of two leases for the fault to hit."""
         self.resources = [self.random.choice(self.resources), *(f"service/{len(self.steps)}{letter}" for letter in "ab")]
-        witnesses = [self.add("obtain", ttl=ttl, **self.options(can_wait=False)) for ttl in (HOUR, SHORT_TTL)]
+        witnesses = [self.add("obtain", ttl=ttl, **self.options(can_wait=False)) for ttl in (LONG_TTL, SHORT_TTL)]
         self.open += witnesses
         self.calls(2, 4)
         return witnesses
@@ -74,7 +77,7 @@ class Generator:
             self.add("leave_lost_cluster", by=self.random.choice(["release", "suspension"]))
         # The application tries again: first while Cancels may be pending, and then while only lock-delays remain.
         for resource in self.resources:
-            self.open.append(self.add("acquire", resource=resource, ttl=HOUR, wait=0))
+            self.open.append(self.add("acquire", resource=resource, ttl=LONG_TTL, wait=0))
         self.calls(1, 3)
         self.add("audit")
         for step in witnesses:
@@ -83,7 +86,7 @@ class Generator:
     def closing(self) -> None:
         self.begin_episode()
         self.add("rival_takes", resource=self.resources[-1])
-        self.add("acquire", resource=self.resources[-1], ttl=HOUR, wait=FOREVER)
+        self.add("acquire", resource=self.resources[-1], ttl=LONG_TTL, wait=FOREVER)
 
         def during() -> None:
             self.calls(0, 2)
@@ -101,13 +104,13 @@ class Generator:
         if self.chance(0.6):
             options["hold_at_least" if not can_wait and self.chance(0.4) else "lock_delay"] = HOUR
         if self.chance(0.25):
-            options["max_hold"] = self.random.choice([300, HOUR // 4])
+            options["max_hold"] = self.random.choice([300, LONG_TTL // 4])
         return options
 
     def calls(self, least: int, most: int) -> None:
         for _ in range(self.random.randint(least, most)):
             [kind] = self.random.choices(["try", "wait", "set", "end", "cancel", "rival"], [5, 4, 1, 5, 1, 3])
-            resource, ttl = self.random.choice(self.resources), self.random.choice([SHORT_TTL, HOUR])
+            resource, ttl = self.random.choice(self.resources), self.random.choice([SHORT_TTL, LONG_TTL])
             if kind == "set":
                 delay = {"lock_delay": HOUR} if self.chance(0.5) else {}
                 self.add("acquire_all", resources=self.random.sample(self.resources, 2), ttl=ttl, wait=self.random.choice([0, 500]), **delay)
@@ -145,9 +148,9 @@ class Generator:
 
     def suspension(self) -> None:
         if self.chance(0.5):
-            self.add("suspend", duration=HOUR * self.random.choice([30, 85, 95]) // 100)
+            self.add("suspend", duration=LONG_TTL * self.random.choice([30, 85, 95]) // 100)
             self.calls(0, 2)
-        self.add("suspend", duration=HOUR)
+        self.add("suspend", duration=LONG_TTL)
 
     def rotation(self) -> None:
         self.add("rotate")
