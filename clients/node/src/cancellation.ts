@@ -4,7 +4,7 @@ import { monotonic } from "./clock.js";
 import type { Cluster } from "./cluster.js";
 import { backgroundDeadline, type Deadline } from "./deadline.js";
 import type { Limiter } from "./limiter.js";
-import { type Failure, LEASE_SERVICE, type RenewResponse } from "./wire.js";
+import { CLOSED, type Failure, LEASE_SERVICE, type RenewResponse } from "./wire.js";
 
 /** A Cancel outlasts an outage, because lease time stands still without a leader, and so the claim does not expire. */
 const RETRY_MAX = 24 * HOUR;
@@ -76,7 +76,9 @@ export class Cancellation {
 
   /** Waits for the cluster's response. The Cancel goes on after the deadline, and after a rejection. */
   async wait(deadline: Deadline): Promise<CancelResult> {
-    return (await deadline.wait(this.#answered)) ?? { failure: this.summary() };
+    const result = await deadline.wait(this.#answered);
+    // A closed client gives up its Cancels only in an outage.
+    return !result || result.failure === CLOSED ? { failure: this.summary() } : result;
   }
 
   /** Returns why there is no response yet. */

@@ -208,8 +208,9 @@ export class Client implements AsyncDisposable {
     this.#context.close();
     const lastLease = this.#renewer.close();
     await deadline.wait(Promise.allSettled(this.#acquires));
+    const hasLeases = this.#renewer.schedules.size > 0;
     const failure = await this.#awaitCancels(deadline);
-    if (this.#renewer.schedules.size === 0 && (failure || this.#context.leftovers.pending().length === 0)) {
+    if (!hasLeases) {
       this.#disconnect();
     } else {
       void inBackground(async () => {

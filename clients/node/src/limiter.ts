@@ -1,3 +1,5 @@
+import { AsyncResource } from "node:async_hooks";
+
 /** An asynchronous semaphore with a FIFO queue. A task has its permit until its promise resolves. */
 export class Limiter {
   readonly #queued: (() => Promise<unknown>)[] = [];
@@ -9,7 +11,7 @@ export class Limiter {
 
   submit(task: () => Promise<unknown>): void {
     if (this.#permits === 0) {
-      this.#queued.push(task);
+      this.#queued.push(AsyncResource.bind(task)); // It would otherwise run in the context of another task.
       return;
     }
     this.#permits--;

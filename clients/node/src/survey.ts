@@ -155,7 +155,7 @@ export class Survey {
     const { clusterId, databaseId = "0", role, members } = outcome.failure ? ({} as Status) : outcome.response;
     const [report, failure] = [this.#reportOf(endpoint), this.#failureOf(outcome)];
     const id = failure ? undefined : cluster.service === STORES ? databaseId : clusterId;
-    if (askedAt >= report.askedAt) {
+    if (askedAt >= report.askedAt || (report.isForeign && id && id !== cluster.identity.id)) {
       const isSilent = !!failure && took >= SILENCE;
       if (report.id === cluster.identity.id) report.sharedId = report.id;
       Object.assign(report, { id, failure, members: members?.length, isSilent, isForeign: false, askedAt });

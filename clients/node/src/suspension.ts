@@ -15,7 +15,7 @@ class Lead {
 
   constructor(readonly read: () => number) {}
 
-  /** Returns how far the clock has jumped ahead since the last call, or `undefined` if it cannot be read. */
+  /** Returns how far the clock has jumped ahead since the last call, or `undefined` after an error or a new origin. */
   jump(): number | undefined {
     const before = performance.now();
     let reading: number;
@@ -27,7 +27,10 @@ class Lead {
     if (!Number.isFinite(reading)) return undefined;
     // With two bounds, a pause between the readings is neither a jump nor a setback.
     const [least, most] = [reading - performance.now(), reading - before];
-    if (this.#lead === undefined || most < this.#lead - SETBACK_MIN) this.#lead = most;
+    if (this.#lead === undefined || most < this.#lead - SETBACK_MIN) {
+      this.#lead = most;
+      return undefined;
+    }
     const jump = Math.max(least - this.#lead, 0);
     this.#lead += jump;
     return jump;

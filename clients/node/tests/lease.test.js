@@ -1,19 +1,12 @@
 // What the conformance suite cannot see: the event loop, signals, the process's life, and the methods that take work.
 
 import assert from "node:assert/strict";
-import { execFileSync, spawn } from "node:child_process";
+import { execFileSync } from "node:child_process";
 import { getEventListeners, once } from "node:events";
 import { describe } from "node:test";
 import { inspect } from "node:util";
 import { Client, HeldError, LeaseLostError, UnavailableError } from "leasehold-client";
-import { HOUR, TTL, test, until, untilRenewed } from "./support.js";
-
-/** Runs a module in a child process, which has `client`. */
-function startProgram({ env }, source) {
-  const program = `import { Client } from "leasehold-client"; const client = new Client(); ${source}`;
-  const options = { env, cwd: new URL(".", import.meta.url), stdio: ["ignore", "pipe", "inherit"] };
-  return spawn(process.execPath, ["--input-type=module", "--eval", program], options);
-}
+import { HOUR, startProgram, TTL, test, until, untilRenewed } from "./support.js";
 
 describe("a blocked event loop", () => {
   test("the signal is aborted at its first query", async (cluster) => {
@@ -180,6 +173,34 @@ describe("leases", { concurrency: 4 }, () => {
     };
     await Promise.all([first.release(), client.acquire("a")]);
     assert.ok(isRefused);
+  });
+
+  test("a signal ends the wait for the client's own Cancel", async (_, viaProxy) => {
+    const [proxy, client] = await viaProxy(Client, { timeout: HOUR });
+    const [first, stop] = [await client.acquire("a"), new AbortController()];
+    let dropsAfterRefusal;
+    proxy.drops = (request) => request.includes("workStopped") && ++dropsAfterRefusal !== 0;
+    proxy.edit = (response) => {
+      if (response.includes("HELD")) dropsAfterRefusal = 0;
+      return response;
+    };
+    const [release, second] = [first.release(), client.acquire("a", { signal: stop.signal })];
+    await until(() => dropsAfterRefusal > 1);
+    stop.abort();
+    await assert.rejects(second, { name: "AbortError" });
+    proxy.drops = () => false;
+    await release;
+  });
+
+  test("run reports the loss of a lease, although another one of its set has long ended", async (cluster) => {
+    const job = cluster.client.run(["a", "b"], { ttl: 2000 }, async (set) => {
+      const expiresAt = performance.now() + set.get("a").remaining();
+      await set.get("a").release();
+      await until(() => performance.now() > expiresAt);
+      await untilRenewed(set.get("b"));
+      await cluster.takeOver("b");
+    });
+    await assert.rejects(job, { name: "LeaseLostError", message: /the lease on b/ });
   });
 
   test("a job whose grant expired unseen is not reported as run by another", async (_, viaProxy) => {

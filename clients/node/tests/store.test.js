@@ -1,10 +1,12 @@
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
+import { cpSync, mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
 import { describe } from "node:test";
 import { promisify } from "node:util";
 import { LeaseLostError, Store, UnavailableError, VersionMismatchError } from "leasehold-client";
 import { TestCluster } from "leasehold-client/testing";
-import { test } from "./support.js";
+import { outputOf, startProgram, test } from "./support.js";
 
 describe("the store", { concurrency: 4 }, () => {
   test("a write applies all its mutations or none", async ({ client, store }) => {
@@ -63,6 +65,45 @@ describe("the store", { concurrency: 4 }, () => {
     const beside = (address) => new Store({ env: {}, stores: [address, env.LEASEHOLD_STORE] }).get("a", "k");
     await assert.rejects(beside(other.env.LEASEHOLD_STORE), { reason: "WRONG_DATABASE" }).finally(() => other.close());
     assert.equal(await beside("127.0.0.1:1"), undefined);
+  });
+
+  test("a plain read is fenced by a lease of another copy of the package, and by `leasehold lock`", async (cluster) => {
+    const { client, env } = cluster;
+    async function releasedGrant(resource) {
+      const grant = await client.run(resource, {}, (lease) => lease.grant());
+      await cluster.store.fenced(grant).put("k", "early");
+      return cluster.store.fenced(grant);
+    }
+    const copy = mkdtempSync(`${tmpdir()}/leasehold-`);
+    for (const name of ["dist", "package.json"]) {
+      cpSync(new URL(`../${name}`, import.meta.url), `${copy}/${name}`, { recursive: true });
+    }
+    const other = await import(`${copy}/dist/index.js`).finally(() => rmSync(copy, { recursive: true }));
+    assert.notEqual(other.Store, Store);
+    const [a, b] = [await releasedGrant("a"), await releasedGrant("b")];
+
+    await client.run("a", {}, () => new other.Store(cluster.config).list("a"));
+    await assert.rejects(a.put("k", "late"), LeaseLostError);
+
+    const { token, proof } = (await client.acquire("b")).grant();
+    const lock = { ...env, LEASEHOLD_RESOURCE: "b", LEASEHOLD_TOKEN: token, LEASEHOLD_PROOF: proof };
+    await outputOf(startProgram({ env: lock }, `await new (await import("leasehold-client")).Store().get("b", "k");`));
+    await assert.rejects(b.put("k", "late"), LeaseLostError);
+  });
+
+  test("a grant without a cluster id gets the configured one", async ({ client, config }) => {
+    const grant = { ...(await client.acquire("a")).grant(), cluster_id: "" };
+    const store = new Store({ ...config, clusterId: "other-0123456789abcdef" });
+    await assert.rejects(store.fenced(grant).put("k", "v"), { reason: "WRONG_CLUSTER" });
+  });
+
+  test("the writes that queue behind a failed one share its timeout", async ({ client }, viaProxy) => {
+    const [proxy, store] = await viaProxy(Store, { timeout: 2000 });
+    const data = store.fenced(await client.acquire("a"));
+    await data.put("k", "v");
+    proxy.edit = () => null;
+    const [first, second] = await Promise.allSettled([data.put("k", "1"), data.put("k", "2")]);
+    assert.deepEqual([first.reason.reason, second.reason.reason], ["OUTCOME_UNKNOWN", "UNREACHABLE"]);
   });
 
   test("once records only work that has returned", async ({ client, store }) => {

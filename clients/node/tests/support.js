@@ -1,5 +1,7 @@
+import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { connect, createServer } from "node:net";
+import { text } from "node:stream/consumers";
 import { test as nodeTest } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Client } from "leasehold-client";
@@ -40,6 +42,25 @@ export function test(name, body) {
       await cluster.close();
     }
   });
+}
+
+/** Runs a module in a child process, which has `client` and `assert`. */
+export function startProgram({ env }, source) {
+  const program = `import assert from "node:assert/strict"; import { Client } from "leasehold-client";
+    const client = new Client({ logger: { warn() {}, error() {} } }); ${source}`;
+  return startModule(env, program);
+}
+
+export function startModule(env, source) {
+  const options = { env, cwd: new URL(".", import.meta.url), stdio: ["ignore", "pipe", "inherit"] };
+  return spawn(process.execPath, ["--input-type=module", "--eval", source], options);
+}
+
+/** Waits until the process has exited by itself and without an error, and returns its output. */
+export async function outputOf(child) {
+  const [output, [status]] = await Promise.all([text(child.stdout), once(child, "close")]);
+  if (status !== 0) throw new Error(`the program has exited with ${status}, after: ${output}`);
+  return output.trim();
 }
 
 export async function until(condition) {
