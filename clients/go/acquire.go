@@ -6,7 +6,6 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"maps"
 	"math"
 	"strconv"
 	"time"
@@ -23,8 +22,6 @@ const (
 	// The cluster's limits for the ttl and the wait time of a queued claim.
 	waitingTTLMax = 30 * time.Second
 	waitMax       = 24 * time.Hour
-	// The timeout for reading the current holder after a failed wait.
-	explainTimeout = time.Second
 )
 
 // errRevoked says that a grant was revoked before the application received it. No public function returns it.
@@ -72,7 +69,8 @@ type Options struct {
 	// Note is text for other clients, such as the holder's address: one line of at most 1,024 bytes.
 	Note string
 
-	worker string // replaces Config.Holder in the claims of RunShards
+	worker       string // replaces Config.Holder in the claims of RunShards
+	isMembership bool   // whether this is the lease of a worker itself, under which no work runs
 }
 
 // check validates the constraints that the cluster does not enforce.
@@ -101,6 +99,8 @@ func (o Options) check() error {
 	}
 	return checkText("Options.Note", o.Note)
 }
+
+func (o Options) isExclusive() bool { return !o.Shared && o.Slots == 0 }
 
 // isTooShort catches durations without a unit, such as 60, which means 60 ns.
 func isTooShort(d time.Duration) bool { return d != 0 && d < time.Millisecond }
@@ -141,7 +141,7 @@ func (c *Client) Do(
 			err = fmt.Errorf("%w; the work returned: %w", loss, err)
 		}
 	}()
-	err = work(withLeases(ctx, lease), lease)
+	err = work(workContext(ctx, lease), lease)
 	hasSucceeded = err == nil
 	return err
 }
@@ -165,6 +165,7 @@ func (l *Lease) endWork(hasSucceeded bool) error {
 	if loss != nil && !errors.Is(loss, ErrLost) {
 		l.client.config.Logger.Warn("leasehold: the work has ended, but the lease release is not confirmed",
 			"resource", l.fencedAs, "token", l.token, "error", loss)
+		l.client.config.logs.flush()
 		return nil
 	}
 	return loss
@@ -189,15 +190,19 @@ func (l *Lease) noticeAsLoss(loss error) error {
 }
 
 // Acquire requests a lease on a resource, whose name is 1 to 256 bytes of UTF-8, such as "jobs/report". The client
-// renews the lease until [Lease.Release], [Lease.Abandon] or [Client.Close]. The garbage collector never ends it.
-// Leases are not reentrant: a second Acquire waits for the first lease, even in the same process.
+// renews the lease until [Lease.Release] or [Lease.Abandon]. The garbage collector never ends it.
+//
+// Leases are not reentrant: a second Acquire waits for the first lease, even in the same process. The client logs a
+// warning if that lasts for [Config.Timeout]. If ctx comes from the work of [Client.Do] or [Client.RunShards] on the same
+// resource, Acquire does not wait. Neither applies if both leases are slots.
 //
 // The context limits only this call, and never ends the lease. After an error, the client withdraws its claim in the
 // background. If the lease is revoked before this call returns, the client cancels it and acquires again.
 //
 // The error matches [ErrHeld] if the resource was not free within [Options.Wait]. It then names the holder, if the
 // client has the "inspect" permission. It matches [ErrUnavailable] if the cluster gave no definite response within the
-// wait plus [Config.Timeout]. Other reasons include BAD_FIELD, NOT_ALLOWED and OTHER_CLUSTER.
+// wait plus [Config.Timeout], if this client's own lost lease or unused grant blocks the resource, or if the nodes have
+// no room for another waiter (QUEUE_FULL). Other reasons include BAD_FIELD, NOT_ALLOWED and OTHER_CLUSTER.
 func (c *Client) Acquire(ctx context.Context, resource string, options Options) (*Lease, error) {
 	leases, err := c.acquireAll(ctx, []string{resource}, options)
 	if err != nil {
@@ -206,8 +211,9 @@ func (c *Client) Acquire(ctx context.Context, resource string, options Options) 
 	return leases[0], nil
 }
 
-// acquire claims one resource, and retries until it is granted or refused. wait is the remainder of options.Wait.
-func (c *Client) acquire(ctx context.Context, resource string, options Options, wait time.Duration) (*Lease, error) {
+// acquire claims one resource, and retries until it is granted or refused. It returns within Config.Timeout after
+// waitEnds, which is the end of options.Wait.
+func (c *Client) acquire(ctx context.Context, resource string, options Options, waitEnds time.Time) (*Lease, error) {
 	request := acquireRequest{
 		Resource: resource, Holder: cmp.Or(options.worker, c.config.Holder), Slots: options.Slots, Note: options.Note,
 		TTL: duration(cmp.Or(options.TTL, ttlDefault)), LockDelay: duration(options.LockDelay),
@@ -218,65 +224,54 @@ func (c *Client) acquire(ctx context.Context, resource string, options Options, 
 	} else if options.Slots > 0 {
 		request.Kind = "LEASE_KIND_SLOT"
 	}
-	for began := time.Now(); ; {
-		left := wait - time.Since(began)
-		lease, err := c.claim(ctx, request, options, time.Now().Add(min(left, waitMax)))
+	defer c.useResource(resource)()
+	if options.Wait > 0 && options.Slots == 0 {
+		defer c.warnAboutWaitForSelf(ctx, resource)()
+	}
+	for deadline := waitEnds.Add(c.config.Timeout); ; {
+		claimEnds, frees := waitEnds, c.frees(resource)
+		isLastClaim := time.Until(waitEnds) <= waitMax
+		if !isLastClaim {
+			claimEnds = time.Now().Add(waitMax)
+		}
+		lease, err := c.claim(ctx, request, options, claimEnds)
 		if err == nil {
 			return lease, nil
 		}
-		failure, overdue := detailsOf(err), time.Since(began)-wait
+		failure, left := detailsOf(err), time.Until(waitEnds)
 		why := failure.Metadata["why"] // set if the reason is ENDED
-		// A revoked grant counts as expired, because both need a new claim.
-		hasExpired := why == "expired" || failure == errRevoked
-		isWaitOver := why == "wait over" || failure.Reason == "WAIT_OVER"
+		hasExpired, wasWaitOver := why == "expired", why == "wait over"
 		ttlMax, _ := time.ParseDuration(failure.Metadata["ttl_max_ms"] + "ms") // 0 for other errors
 		switch {
-		case left > waitMax && (isWaitOver || failure.Is(ErrUnavailable)):
-		case isWaitOver || hasExpired && options.Wait > 0 && overdue >= 0:
-			return nil, c.mentionOwnLease(resource, c.waitOver(ctx, resource, options.Wait))
-		case failure.Reason == "HELD":
-			return nil, c.mentionOwnLease(resource, failure)
-		case failure.Reason == "ENDED" && !hasExpired && why != "cancelled" && overdue < 0:
+		case !isLastClaim && (wasWaitOver || failure.Reason == "WAIT_OVER"):
+			c.warnAboutLostPlace(resource, "a claim can wait for at most 24 h")
+		case !isLastClaim && failure.Is(ErrUnavailable) && !failure.isWaitLimit():
+		case failure.Is(ErrHeld):
+			if err := c.explainRefusal(ctx, resource, options.Wait, failure, frees, deadline); err != nil {
+				return nil, err
+			}
+		case hasExpired && left > 0:
+			c.warnAboutLostPlace(resource, "its claim has expired")
+		case hasExpired, wasWaitOver, failure == errRevoked, failure == errClusterLeft:
+			// Only a new claim can show whether the resource is held. Grants skip a waiter that is cut off.
+		case failure.Reason == "ENDED" && why != "cancelled" && left > 0:
 			// An operator has already ended the new lease, or a newer server has.
-		case hasExpired && overdue < c.config.Timeout:
-		case hasExpired:
-			return nil, newError("OUTCOME_UNKNOWN", "the grant of %s expired or was revoked before it arrived", resource)
-		case failure.Reason == "GRACE_PERIOD" && overdue < 0:
-			sleep(ctx, min(-overdue, time.Second))
+		case failure.Reason == "GRACE_PERIOD" && left > 0:
+			sleep(ctx, min(left, time.Second))
 		case options.TTL == 0 && 0 < ttlMax && ttlMax < time.Duration(request.TTL):
 			request.TTL = duration(ttlMax)
 		default:
 			return nil, err
 		}
+		if !time.Now().Before(deadline) {
+			return nil, newError("OUTCOME_UNKNOWN", "%s needs a new claim, but no time is left; the last one ended with: %s",
+				resource, failure.Message)
+		}
 	}
 }
 
-// waitOver returns the error for a wait that timed out. It includes the holder or lock-delay, on a best-effort basis.
-func (c *Client) waitOver(ctx context.Context, resource string, wait time.Duration) *Error {
-	failure := newError("WAIT_OVER", "%s was not acquired within %v", resource, wait)
-	read, err := c.get(ctx, resource, min(explainTimeout, c.config.Timeout), nil)
-	if err != nil {
-		return failure
-	}
-	if state := read.response.State; state.Lease != nil {
-		holder, token := state.Lease.Holder, strconv.FormatUint(state.Lease.Token, 10)
-		failure.Message += fmt.Sprintf(": it is held by %s with token %s", cmp.Or(holder, "an unnamed client"), token)
-		failure.Metadata = map[string]string{"holder": holder, "token": token}
-	} else if state.LockDelayEndsIn > 0 {
-		failure.Message += fmt.Sprintf(": its lock-delay lasts another %v", time.Duration(state.LockDelayEndsIn))
-	}
-	return failure
-}
-
-// mentionOwnLease adds a hint to the refusal if this client already holds the resource.
-func (c *Client) mentionOwnLease(resource string, refusal *Error) *Error {
-	if c.holds(resource) {
-		metadata := map[string]string{"same_client": "true"}
-		maps.Copy(metadata, refusal.Metadata)
-		refusal.Metadata = metadata
-		refusal.Message += "; this client already holds it, and leases are not reentrant"
-	}
-	return refusal
+func (c *Client) warnAboutLostPlace(resource, why string) {
+	c.config.Logger.Warn("leasehold: a waiter has lost its place, and queues again", "resource", resource, "reason", why)
 }
 
 // claim tries to get a lease with one request id. On failure, it cancels the claim.
@@ -284,11 +279,8 @@ func (c *Client) claim(
 	ctx context.Context, request acquireRequest, options Options, waitEnds time.Time,
 ) (*Lease, error) {
 	waits, ttl, deadline := options.Wait > 0, time.Duration(request.TTL), waitEnds.Add(c.config.Timeout)
-	if err := c.cluster.ready(ctx, deadline, true); err != nil {
-		return nil, err
-	}
 	request.RequestID = newRequestID()
-	acquire := call{method: "Acquire", deadline: deadline, request: func() any {
+	acquire := call{method: "Acquire", deadline: deadline, waitsOutConflict: waits, request: func() any {
 		if waits {
 			request.Wait = duration(max(time.Until(waitEnds), time.Millisecond))
 		}
@@ -297,11 +289,14 @@ func (c *Client) claim(
 	if waits {
 		acquire.interval = max(min(ttl, waitingTTLMax)/3, hedgeMin)
 	}
+	if err := c.cluster.ready(ctx, &acquire, true); err != nil {
+		return nil, err
+	}
 	granted, err := run[acquireResponse](ctx, c.cluster, &acquire)
-	about := []any{"resource", request.Resource}
+	claim := newOwnClaim(request.Resource, request.Holder, c.cluster.currentID(), options, ttl)
 	if err == nil {
 		lease := newLease(c, request, options, granted)
-		about = append(about, "token", lease.token)
+		claim.token, claim.clusterID = lease.token, lease.clusterID
 		if err = c.refresh(ctx, lease, deadline); err == nil {
 			err = c.keep(lease)
 		}
@@ -310,19 +305,23 @@ func (c *Client) claim(
 		}
 	}
 	failure := detailsOf(err)
+	if failure.Reason == "ENDED" {
+		c.recordEnd(claim, failure)
+	}
 	if acquire.unsettled > 0 && failure.Reason != "ENDED" && failure.Reason != "WAIT_OVER" {
 		// The application never received the lease, so no work runs under it.
-		cancellation := c.cancel(cancelRequest{RequestID: request.RequestID, WorkStopped: true}, ttl, about...)
+		cancellation := c.cancel(claim, cancelRequest{RequestID: request.RequestID, WorkStopped: true})
 		if options.worker != "" {
 			// A shard worker waits even if ctx is cancelled, because its process may exit right after it leaves the
 			// group.
 			if err := cancellation.wait(context.Background()); err != nil {
-				c.config.Logger.With(about...).Warn("leasehold: the release or cancellation of a claim is not confirmed",
-					"error", err)
+				claim.logger(c).Warn("leasehold: the release or cancellation of a claim is not confirmed", "error", err)
 			}
 		} else if failure == errRevoked || failure.Reason != "" && !failure.isFault() {
 			// Wait for the Cancel, so that no attempt is granted after the refusal. A failed Cancel is retried in the
 			// background.
+			ctx, cancel := context.WithDeadline(ctx, deadline)
+			defer cancel()
 			_ = cancellation.wait(ctx)
 		}
 	}
@@ -337,7 +336,7 @@ func (c *Client) refresh(ctx context.Context, lease *Lease, deadline time.Time) 
 			return nil
 		}
 		renewed, err := run[renewResponse](ctx, c.cluster, &call{
-			method: "Renew", deadline: deadline,
+			method: "Renew", deadline: deadline, clusterID: lease.clusterID, waitsOutConflict: lease.options.Wait > 0,
 			request: func() any { return renewRequest{RequestIDs: [][]byte{lease.requestID}} },
 		})
 		if err != nil {

@@ -17,8 +17,6 @@ const (
 	hedgeMax = 5 * time.Second
 	// The time limit for one attempt, so that attempts do not pile up at an unresponsive node.
 	attemptMax = time.Minute
-	// The time until the second poll, while retrier.mayBeSkipped is set.
-	secondPollAfter = time.Second
 )
 
 // A call is a request with all its attempts. Retries are safe: claims have request ids, notes and writes have sequence
@@ -27,8 +25,12 @@ type call struct {
 	method   string
 	request  func() any // builds the message for one attempt
 	deadline time.Time
-	// interval is the time between the attempts of an Acquire that waits in a queue, and 0 for other calls.
+	// interval is the timeout for a poll of an Acquire that waits in a queue, and 0 for other calls.
 	interval time.Duration
+	// If clusterID is set, the call ends with errClusterLeft when the client switches to another cluster.
+	clusterID string
+	// waitsOutConflict makes a conflict an outage, once the client has confirmed a cluster.
+	waitsOutConflict bool
 	// If after is set, the first attempt goes to the node that follows it in cluster.ring.
 	after *node
 	// mayRetry, if set, is called before each retry.
@@ -42,12 +44,13 @@ type call struct {
 
 // An attempt is one message of a call, and its outcome.
 type attempt[T any] struct {
-	link      *link
-	clusterID string
-	began     time.Time
-	sent      clock.Reading
-	response  T
-	failure   *Error
+	link         *link
+	clusterID    string
+	began        time.Time
+	sent         clock.Reading
+	limit, grace time.Duration // see link.post
+	response     T
+	failure      *Error
 }
 
 // run retries a call on one node after another, until an attempt has a definite response or the deadline has passed. A
@@ -56,10 +59,13 @@ func run[T any](ctx context.Context, c *cluster, call *call) (*attempt[T], error
 	if ctx.Err() != nil {
 		return nil, interrupted(ctx, nil)
 	}
+	if call.hasLeft(c) {
+		return nil, errClusterLeft
+	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	r := &retrier[T]{call: call, cluster: c, outcomes: make(chan *attempt[T]), mayBeSkipped: true}
-	timer := time.NewTimer(min(r.send(ctx), time.Until(call.deadline)))
+	timer := time.NewTimer(min(r.send(ctx, call.after), time.Until(call.deadline)))
 	defer timer.Stop()
 	for {
 		var next time.Duration
@@ -76,15 +82,13 @@ func run[T any](ctx context.Context, c *cluster, call *call) (*attempt[T], error
 			if a.failure == nil || r.isFinal(a) {
 				return r.onResponse(a)
 			}
-			// If a poll ends before its deadline, grants may skip the claim until the next poll arrives.
-			isBrokenPoll := call.interval > 0 && !a.failure.isTimeout &&
-				(a.failure.mayBeApplied() || a.failure.isUnauthenticated())
-			// An unhealthy node breaks every poll, so a second poll after each would pile up at the other nodes.
-			r.mayBeSkipped = r.mayBeSkipped || isBrokenPoll && a.link.node.isHealthy()
-			if a != r.latest && !isBrokenPoll || ctx.Err() != nil {
+			if a != r.latest || ctx.Err() != nil {
 				continue // The timeout of an earlier attempt has already caused a retry.
+			} else if call.interval > 0 {
+				next, err = r.onPollEnd(ctx, a)
+			} else {
+				next, err = r.onFault(ctx, a.link.node, a.failure)
 			}
-			next, err = r.onFault(ctx, a.link.node, a.failure)
 		}
 		if err != nil {
 			return nil, err
@@ -96,9 +100,13 @@ func run[T any](ctx context.Context, c *cluster, call *call) (*attempt[T], error
 	}
 }
 
+func (call *call) hasLeft(c *cluster) bool {
+	return call.clusterID != "" && call.clusterID != c.currentID()
+}
+
 // runWhenReady waits until the cluster id is known, and then calls [run].
 func runWhenReady[T any](ctx context.Context, c *cluster, call *call) (*attempt[T], error) {
-	if err := c.ready(ctx, call.deadline, false); err != nil {
+	if err := c.ready(ctx, call, false); err != nil {
 		return nil, err
 	}
 	return run[T](ctx, c, call)
@@ -113,9 +121,8 @@ type retrier[T any] struct {
 	timeout       time.Duration // timeout of the latest attempt; 0 after it has failed
 	faults        faults
 	// mayBeSkipped says that the claim may not be queued yet, or may be marked as disconnected.
-	// A poll gets no response while it waits, so the client cannot tell whether it has arrived. It therefore soon
-	// sends another to the next node.
 	mayBeSkipped bool
+	wasQueued    bool // whether a poll has probably reached the queue
 	// unaccepted has the nodes that have refused the token in bearer, or have failed, since its first refusal. It is
 	// emptied when a node accepts the token.
 	unaccepted []*node
@@ -133,7 +140,7 @@ func (r *retrier[T]) isFinal(a *attempt[T]) bool {
 		r.recordSilence(n)
 		return false
 	}
-	hasWaited := r.interval > 0 && time.Since(a.began) >= secondPollAfter && n.isHealthy()
+	hasWaited := r.interval > 0 && time.Since(a.began) >= shortPoll && n.isHealthy()
 	if bearer := *r.cluster.credentials.bearer.Load(); bearer != r.bearer || hasWaited {
 		r.bearer, r.unaccepted = bearer, nil
 	}
@@ -157,32 +164,28 @@ func (r *retrier[T]) recordUnaccepted(n *node, hasRefused bool) {
 	}
 }
 
-func (r *retrier[T]) send(ctx context.Context) time.Duration {
-	previous := r.after
-	if r.latest != nil {
-		previous = r.latest.link.node
-	}
+// send starts an attempt at the node after previous, or else at the preferred node.
+func (r *retrier[T]) send(ctx context.Context, previous *node) time.Duration {
 	n, clusterID := r.cluster.pick(previous)
-	a := &attempt[T]{link: n.link(callLane), clusterID: clusterID, began: time.Now(), sent: clock.Now()}
-	limit, request := min(r.cluster.timeout, attemptMax), r.request()
-	r.timeout = r.cluster.hedge()
-	if r.interval > 0 {
-		// Each attempt lasts two intervals, so that two attempts overlap. The claim then survives one unresponsive
-		// node. The client never closes a poll early, because the node would mark the claim as disconnected.
-		limit, r.timeout = max(2*r.interval, r.timeout), r.interval
-		if r.mayBeSkipped {
-			r.timeout = min(r.timeout, secondPollAfter)
-		}
+	a := &attempt[T]{
+		link: n.link(callLane), clusterID: cmp.Or(r.clusterID, clusterID), began: time.Now(), sent: clock.Now(),
+		limit: min(r.cluster.timeout, attemptMax),
+	}
+	request := r.request()
+	if r.timeout = r.cluster.hedge(); r.interval > 0 {
+		// The client never closes a poll early, because the node would mark the claim as disconnected.
+		a.limit, a.grace = r.pollTimeout(), pollGrace+max(r.timeout, pollGrace)
+		r.timeout = a.limit + pollGrace
 	}
 	r.first, r.latest = cmp.Or(r.first, a), a
 	r.unsettled++
-	go func() {
-		a.failure = a.link.post(ctx, r.cluster.service.path+r.method, clusterID, limit, request, &a.response)
+	r.cluster.spawn(func() {
+		a.failure = a.link.post(ctx, r.cluster.service.path+r.method, a.clusterID, a.limit, a.grace, request, &a.response)
 		select {
 		case r.outcomes <- a:
 		case <-ctx.Done():
 		}
-	}()
+	})
 	return r.timeout
 }
 
@@ -209,8 +212,8 @@ func (r *retrier[T]) onFault(ctx context.Context, n *node, fault *Error) (time.D
 		return 0, nil
 	}
 	r.faults.add(n, fault)
-	if fault.isConflict() {
-		if err := r.cluster.ready(ctx, r.deadline, false); err != nil {
+	if fault.isConflict() || fault.Reason == "DATABASE_UNAVAILABLE" {
+		if err := r.cluster.ready(ctx, r.call, false); err != nil {
 			return 0, err
 		}
 	}
@@ -229,16 +232,7 @@ func (r *retrier[T]) onTimer(ctx context.Context) (time.Duration, error) {
 	switch quiet := link.quietFor(); {
 	case r.timeout == 0:
 	case r.interval > 0 && !isOver:
-		// A poll gets no response while its claim is queued, so only the node's Status can show an outage.
-		if link.node.isSilent() {
-			r.cluster.surveySoon()
-			r.faults.add(link.node, link.node.silence(waited))
-			r.warnAboutLongOutage()
-		} else {
-			r.faults = faults{}
-		}
-		r.mayBeSkipped = false
-		r.recordSilence(link.node)
+		r.onSilentPoll(waited)
 	case quiet < r.timeout && waited < min(hedgeMax, r.cluster.timeout/3) && !isOver:
 		// The node answers other calls, so it is only busy. Another attempt would add to its load.
 		return r.timeout - quiet, nil
@@ -248,11 +242,13 @@ func (r *retrier[T]) onTimer(ctx context.Context) (time.Duration, error) {
 		r.faults.add(link.node, link.node.silence(waited))
 		r.recordSilence(link.node)
 	}
-	if isOver {
+	if r.hasLeft(r.cluster) {
+		return 0, errClusterLeft
+	} else if isOver {
 		return 0, r.faults.summary(r.call)
 	}
 	if r.mayRetry == nil || r.mayRetry() {
-		return r.send(ctx), nil
+		return r.send(ctx, link.node), nil
 	}
 	// This call cannot be retried, but the next call should use another node.
 	next, _ := r.cluster.pick(link.node)
@@ -288,7 +284,7 @@ func (f *faults) summary(call *call) *Error {
 	}
 	latest := f.last[len(f.last)-1]
 	summary := join(latest.Reason, call.method+" got no definite answer", f.last)
-	summary.Metadata, summary.isTransient = latest.Metadata, latest.isTransient
+	summary.Metadata, summary.isTransient = latest.Metadata, latest.isTransient || call.waitsOutConflict && latest.isConflict()
 	if call.unsettled > 0 {
 		summary.Reason, summary.Metadata = "OUTCOME_UNKNOWN", nil
 	}

@@ -26,21 +26,23 @@ type Client struct {
 	open      context.Context // ends when Close begins
 	beginStop context.CancelFunc
 	close     func() error
-	// claims counts each running Acquire, each lease, each Cancel in flight, and each log line of a lease. Close
-	// waits for them.
-	claims sync.WaitGroup
-	wake   chan struct{} // wakes the renewer
+	pending   counter       // each running Acquire, and each Cancel in flight
+	kept      counter       // each lease whose Cancel has not begun
+	wake      chan struct{} // wakes the renewer
 
 	cancels semaphore
 	gets    semaphore // limits the observers' Get calls
 	feeds   feeds
 	pauses  pauseDetector
 
+	clockWarning sync.Once
+
 	mu        sync.Mutex // may be locked while a Lease's mutex is held
 	leases    map[*Lease]struct{}
-	resources map[string]int // the number of leases on each resource
-	visitAt   clock.Moment   // when the renewer next scans the leases
-	stats     Stats          // without Held and MinRemaining
+	resources map[string]*resourceRecord
+	remnants  remnants
+	visitAt   clock.Moment // when the renewer next scans the leases
+	stats     Stats        // without Held and MinRemaining
 }
 
 // New checks the configuration, and reads the files that it names. The client connects when it is first used. Call
@@ -59,36 +61,12 @@ func New(config Config) (*Client, error) {
 	c := &Client{
 		config: config, cluster: cluster, wake: make(chan struct{}, 1), cancels: make(semaphore, cancelsMax), gets: make(semaphore, getsMax),
 		feeds:  feeds{byResource: map[string]*feed{}},
-		leases: map[*Lease]struct{}{}, resources: map[string]int{}, visitAt: clock.Now().Add(never),
+		leases: map[*Lease]struct{}{}, resources: map[string]*resourceRecord{}, visitAt: clock.Now().Add(never),
 	}
 	c.open, c.beginStop = context.WithCancel(cluster.ctx)
 	c.close = sync.OnceValue(c.shutDown)
-	go c.renewer()
+	cluster.spawn(c.renewer)
 	return c, nil
-}
-
-// Close abandons all leases, as [Lease.Abandon] does, and makes all other calls fail with [ErrClosed]. It waits up to
-// [Config.Timeout] for the cluster to confirm that the leases and waiting claims have ended. Then it stops the client's
-// goroutines and closes its connections.
-//
-// If the error is [ErrUnavailable], the remaining claims expire after their ttl. Further calls return the same result.
-func (c *Client) Close() error { return c.close() }
-
-func (c *Client) shutDown() error {
-	defer c.cluster.stop()
-	timeout := time.AfterFunc(c.config.Timeout, c.cluster.stop)
-	c.mu.Lock()
-	c.beginStop()
-	c.mu.Unlock()
-	for _, lease := range c.held() {
-		lease.lose("the client was closed", byAbandon)
-	}
-	c.claims.Wait()
-	if !timeout.Stop() {
-		return newError("OUTCOME_UNKNOWN", "the cluster has not confirmed the end of all claims within %v; "+
-			"they expire after their ttl", c.config.Timeout)
-	}
-	return nil
 }
 
 // A semaphore limits the concurrent calls of one method.
@@ -110,51 +88,78 @@ func (s semaphore) leave() { <-s }
 
 // A cancellation is a Cancel call that runs in the background.
 type cancellation struct {
-	done chan struct{} // closed after the response, or after the request timeout
-	err  error
+	claim       ownClaim
+	request     cancelRequest
+	done        chan struct{} // closed after the response, or after the request timeout
+	ended       chan struct{} // closed after the last attempt
+	isConfirmed bool          // set before ended is closed
+	err         error         // set before done is closed
 	// hadEnded is true if the claim had definitely ended before this Cancel.
 	hadEnded  bool
 	lastFault atomic.Pointer[Error]
 }
 
-// cancel ends a waiting or held claim. After the request timeout it keeps retrying until the claim must have expired.
-// about has the claim's attributes for the log. The caller must already be counted in c.claims, which Close waits for.
-func (c *Client) cancel(request cancelRequest, ttl time.Duration, about ...any) *cancellation {
-	result := &cancellation{done: make(chan struct{})}
-	try := func(limit time.Duration) (hadEnded bool, err error) {
-		deadline := time.Now().Add(limit)
-		if err := c.cancels.enter(context.Background(), "Cancel", limit); err != nil {
-			return false, err
-		}
-		defer c.cancels.leave()
-		cancel := call{
-			method: "Cancel", deadline: deadline, request: func() any { return request }, lastFault: &result.lastFault,
-		}
-		answer, err := run[cancelResponse](c.cluster.ctx, c.cluster, &cancel)
-		if err != nil && c.cluster.ctx.Err() != nil {
-			return false, closed()
-		}
-		if err != nil || answer.response.WasLive {
-			return false, err
-		}
-		// If a second attempt has an unknown outcome, that attempt may have ended the claim.
-		return cancel.unsettled == 1 || c.wasEndedByOthers(request.RequestID, deadline), nil
-	}
-	c.claims.Add(1)
-	go func() {
-		defer c.claims.Done()
-		hadEnded, err := try(c.config.Timeout)
-		result.hadEnded, result.err = hadEnded, err
-		close(result.done)
+// A cancelResult says what a confirmed Cancel has found.
+type cancelResult struct {
+	hadEnded bool
+	wasLive  bool
+	// wasNotHeld is true if this Cancel has definitely ended no lease.
+	wasNotHeld bool
+}
+
+// cancel ends a waiting or held claim. After the request timeout it keeps retrying until the claim must have expired,
+// or the client has left its cluster.
+func (c *Client) cancel(claim ownClaim, request cancelRequest) *cancellation {
+	pending := &cancellation{claim: claim, request: request, done: make(chan struct{}), ended: make(chan struct{})}
+	c.pending.add()
+	c.recordCancel(pending)
+	c.cluster.spawn(func() {
+		defer c.pending.done()
+		result, err := c.tryCancel(pending, c.config.Timeout)
+		pending.hadEnded, pending.err = result.hadEnded, err
 		if detailsOf(err).isFault() {
-			_, err = try(ttl)
+			close(pending.done)
+			result, err = c.tryCancel(pending, claim.ttl)
+		} else {
+			defer close(pending.done)
 		}
 		if err != nil && c.cluster.ctx.Err() == nil {
-			c.config.Logger.With(about...).Warn("leasehold: could not release or cancel a claim; it remains until it expires",
-				"error", err)
+			claim.logger(c).Warn("leasehold: could not release or cancel a claim; it remains until it expires", "error", err)
 		}
-	}()
-	return result
+		pending.isConfirmed = err == nil
+		c.recordCancelEnd(pending, result)
+		close(pending.ended)
+	})
+	return pending
+}
+
+func (c *Client) tryCancel(pending *cancellation, limit time.Duration) (cancelResult, error) {
+	deadline := time.Now().Add(limit)
+	if err := c.cancels.enter(context.Background(), "Cancel", limit); err != nil {
+		return cancelResult{}, err
+	}
+	defer c.cancels.leave()
+	cancel := call{
+		method: "Cancel", deadline: deadline, request: func() any { return pending.request }, lastFault: &pending.lastFault,
+		clusterID: pending.claim.clusterID, waitsOutConflict: true,
+	}
+	answer, err := run[cancelResponse](c.cluster.ctx, c.cluster, &cancel)
+	switch {
+	case err == errClusterLeft:
+		return cancelResult{hadEnded: true}, nil
+	case err != nil && c.cluster.ctx.Err() != nil:
+		return cancelResult{}, newError("OUTCOME_UNKNOWN", "the cluster has not confirmed the Cancel, and the client is closed")
+	case err != nil:
+		return cancelResult{}, err
+	case answer.response.WasLive:
+		return cancelResult{wasLive: true, wasNotHeld: pending.claim.token == 0 && answer.response.ReleasedToken == 0}, nil
+	}
+	// If a second attempt has an unknown outcome, that attempt may have ended the claim.
+	isOnlyAttempt := cancel.unsettled == 1
+	return cancelResult{
+		hadEnded:   isOnlyAttempt || c.wasEndedByOthers(pending.request.RequestID, deadline),
+		wasNotHeld: isOnlyAttempt && pending.claim.token == 0 && pending.err == nil,
+	}, nil
 }
 
 // wasEndedByOthers reports whether another client ended the claim. It sends a renewal, because the refusal contains the

@@ -20,6 +20,8 @@ const (
 	stragglerWait = 200 * time.Millisecond
 	// The maximum number of addresses per host name.
 	addressesMax = 32
+	// How long close waits for a goroutine that is stuck, for example in the read of a credential file.
+	closeWaitMax = 500 * time.Millisecond
 )
 
 // A cluster knows the nodes that the client may call, and the id of the cluster that they must belong to.
@@ -29,7 +31,7 @@ const (
 //
 //   - The id comes from the configuration, or else from the configured endpoints. A learned address never changes it.
 //   - Endpoints of two clusters are a conflict. It stops new claims, but never renewals or releases.
-//   - The client switches to a new cluster only if it holds no lease, no id is configured, and every endpoint belongs
+//   - The client switches to a new cluster only if it has no valid lease, no id is configured, and every endpoint belongs
 //     to the new cluster.
 //
 // A Store uses the same type: its nodes are the stores, and its id is the database id.
@@ -37,6 +39,7 @@ type cluster struct {
 	service     *service
 	ctx         context.Context    // ends when the client is closed
 	stop        context.CancelFunc // ends all goroutines and connections
+	tasks       counter            // the goroutines and connections
 	logger      *slog.Logger
 	credentials *credentials
 	transport   http.RoundTripper // nil outside tests
@@ -49,7 +52,7 @@ type cluster struct {
 	id          string
 	isConfirmed bool // whether the endpoints have ever agreed on id
 	conflict    *Error
-	leases      int
+	leases      int // only the valid ones
 	names       []*name
 	ring        []*node // the nodes in retry order
 	preferred   *node   // gets the first attempt of a call
@@ -65,11 +68,12 @@ type cluster struct {
 
 // A name is a host and a port, with the nodes from its last successful DNS lookup.
 type name struct {
-	address     string
-	isLearned   bool // from a node's list of members
-	nodes       []*node
-	isLookingUp bool
-	failure     *Error // of the last lookup
+	address              string
+	isLearned            bool // from a node's list of members
+	nodes                []*node
+	lookups              int       // in flight
+	lookupAt, resolvedAt time.Time // the starts of the latest lookup, and of the one that has found the nodes
+	failure              *Error    // of the last lookup
 }
 
 // A status is the result of the latest Status call to a node.
@@ -99,8 +103,23 @@ func newCluster(service *service, endpoints []string, id string, config Config) 
 		c.names = append(c.names, &name{address: address})
 	}
 	c.ctx, c.stop = context.WithCancel(context.Background())
-	go credentials.reload(c.ctx, c.logger)
+	c.spawn(func() { credentials.reload(c.ctx, c.logger) })
 	return c, nil
+}
+
+// spawn starts a goroutine that close waits for. The task must return when c.ctx has ended.
+func (c *cluster) spawn(task func()) {
+	c.tasks.add()
+	go func() {
+		defer c.tasks.done()
+		task()
+	}()
+}
+
+// close ends all goroutines and connections, and waits for them.
+func (c *cluster) close() {
+	c.stop()
+	c.tasks.wait(closeWaitMax)
 }
 
 func (c *cluster) currentID() string {
@@ -145,6 +164,13 @@ func (c *cluster) surveySoon() {
 	c.surveyGap = min(c.surveyGap, surveyGapMin)
 }
 
+// surveyNext makes the next attempt start a survey.
+func (c *cluster) surveyNext() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.surveyGap = 0
+}
+
 // recordCluster records that n belongs to another cluster.
 func (c *cluster) recordCluster(n *node, clusterID string) {
 	c.mu.Lock()
@@ -172,18 +198,32 @@ func (c *cluster) removeLease() {
 	c.leases--
 }
 
+// errClusterLeft ends a call that is only for the cluster that the client has left. No public function returns it.
+var errClusterLeft = &Error{Message: "the client has switched to a new cluster"}
+
+// isOutage reports whether an error can end without a change of the client's settings. A conflict is an outage once the
+// client has confirmed a cluster, because a restore causes one.
+func (c *cluster) isOutage(failure *Error) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return failure.Is(ErrUnavailable) || failure.isConflict() && c.isConfirmed
+}
+
 // ready waits until the client knows its cluster. It fails if all addresses belong to other clusters. For a new claim,
 // it fails if any endpoint does.
-func (c *cluster) ready(ctx context.Context, deadline time.Time, isNewClaim bool) error {
+func (c *cluster) ready(ctx context.Context, call *call, isNewClaim bool) error {
 	for began := time.Now(); ; {
 		c.mu.Lock()
 		isFinal, failure := c.decide(isNewClaim)
 		changed := c.changed
 		c.mu.Unlock()
+		if failure != nil && call.waitsOutConflict && c.isOutage(failure) {
+			isFinal, failure = false, failure.asOutage()
+		}
 		switch {
 		case failure == nil:
 			return nil
-		case isFinal || time.Now().After(deadline):
+		case isFinal || time.Now().After(call.deadline):
 			return failure
 		case time.Since(began) > c.timeout:
 			c.warn(failure)
@@ -211,8 +251,7 @@ func (c *cluster) decide(isNewClaim bool) (isFinal bool, failure *Error) {
 		return c.confirm(count)
 	}
 	if count.agreeing == count.all && !c.isPinned && c.leases == 0 {
-		// The logger belongs to the application, and must not block renewals.
-		go c.logger.Warn("leasehold: all endpoints belong to a new "+c.service.group+", so the client switches to it",
+		c.logger.Warn("leasehold: all endpoints belong to a new "+c.service.group+", so the client switches to it",
 			"old", c.id, "new", count.clusterID)
 		c.id = count.clusterID
 		c.names = slices.DeleteFunc(c.names, func(name *name) bool { return name.isLearned })
@@ -222,6 +261,9 @@ func (c *cluster) decide(isNewClaim bool) (isFinal bool, failure *Error) {
 	mayBeOwn := func(n *node) bool { return n.status.clusterID == c.id || n.status.clusterID == "" }
 	if !isNewClaim && c.isConfirmed && slices.ContainsFunc(c.ring, mayBeOwn) {
 		return true, nil
+	}
+	if c.service == storeService && count.agreeing+len(count.failures) == count.all {
+		return false, join("UNREACHABLE", "not all stores have confirmed the new database", count.failures)
 	}
 	return c.unanswered == 0 || time.Since(c.surveyedAt) > surveyGapMin/2, c.conflict
 }

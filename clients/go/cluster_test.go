@@ -108,11 +108,17 @@ func TestClientSwitchesClustersOnlyIfItHasNoLeaseAndNoClusterID(t *testing.T) {
 	config.ClusterID = lease.ClusterID()
 	pinned := connect(t, config)
 	must(t, acquire(t, pinned, "b", leasehold.Options{}).Release(t.Context()))
+	t.Cleanup(func() { relay.switchTo(old) }) // The pinned client's Close waits for its Cancels.
 
 	relay.switchTo(successor)
 	for _, client := range []*leasehold.Client{holder, pinned} {
-		_, err := client.Acquire(t.Context(), "c", leasehold.Options{Wait: leasehold.Forever})
-		fails(t, err, "OTHER_CLUSTER", lease.ClusterID())
+		waitFor(t, "the conflict", func() bool {
+			_, err := client.Acquire(t.Context(), "c", leasehold.Options{})
+			if err == nil {
+				t.Fatal("the new cluster has granted a lease")
+			}
+			return reasonOf(err) == "OTHER_CLUSTER" && strings.Contains(err.Error(), lease.ClusterID())
+		})
 	}
 	matches(t, lease.Release(t.Context()), leasehold.ErrLost)
 	if acquire(t, holder, "a", leasehold.Options{}).ClusterID() == lease.ClusterID() {

@@ -28,14 +28,14 @@ type Config struct {
 
 	// ClusterID is the id of the only cluster that the client may use, as "leasehold status" shows it. Default:
 	// LEASEHOLD_CLUSTER_ID, or else the cluster that answers at the endpoints. Without a configured id, the client
-	// switches to a new cluster if it holds no lease and every endpoint belongs to the new one, for example after a
+	// switches to a new cluster if it has no valid lease and every endpoint belongs to the new one, for example after a
 	// restore.
 	ClusterID string
 
 	// Holder is a human-readable name for this client: at most 256 bytes. Default: "host/pid/program".
 	Holder string
 
-	// Timeout limits a request with all its retries: 1 ms to 1 h. The time in the queue of a resource does not count.
+	// Timeout limits a call with all its requests and retries: 1 ms to 1 h. An acquire also gets its [Options.Wait].
 	// Default: 10 s.
 	Timeout time.Duration
 
@@ -51,13 +51,15 @@ type Config struct {
 	BearerFile string
 
 	// Logger gets one line for each stop notice and each lost lease, with the cause. It also gets the warnings about
-	// failures that no call can return, such as an outage during an endless wait. Default: [slog.Default].
+	// failures that no call can return, such as an outage during an endless wait. A logger that blocks or panics
+	// stops neither a renewal nor a call. Default: [slog.Default].
 	Logger *slog.Logger
 
 	// IgnoreEnv makes the client ignore all LEASEHOLD_* variables, for example if a process uses two clusters.
 	IgnoreEnv bool
 
 	transport http.RoundTripper // replaces the network in tests
+	logs      *logQueue         // behind Logger, once the defaults are applied
 }
 
 func (c Config) getenv(variable string) string {
@@ -72,7 +74,8 @@ func (c Config) withDefaults() (Config, error) {
 	c.ClusterID = cmp.Or(c.ClusterID, strings.TrimSpace(c.getenv("LEASEHOLD_CLUSTER_ID")))
 	c.Holder = cmp.Or(c.Holder, defaultHolder())
 	c.Timeout = cmp.Or(c.Timeout, 10*time.Second)
-	c.Logger = cmp.Or(c.Logger, slog.Default())
+	c.logs = &logQueue{}
+	c.Logger = slog.New(queuedHandler{c.logs, cmp.Or(c.Logger, slog.Default()).Handler})
 	switch {
 	case c.Timeout < time.Millisecond || c.Timeout > time.Hour:
 		return c, badField("Config.Timeout", c.Timeout, "1 ms to 1 h")

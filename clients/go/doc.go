@@ -24,6 +24,9 @@
 // acquire a lease with [Options.Note] and a wait of [Forever]. [Client.Observe] then reports the leader.
 // [Client.RunShards] spreads shards over workers, with a lease for each shard.
 //
+// [Client.Close] sends a stop notice to each lease, and ends none, because its work may still run. So release each lease
+// before the process exits.
+//
 // # Contexts after a pause
 //
 // A timer can fire late after a pause of the process. So the contexts of [Lease.Context], [LeaseSet.Context],
@@ -57,5 +60,9 @@
 // the machine was suspended, and while a time service slows the clock. On macOS and Windows, the client also reads a
 // clock that counts suspended time, and that setting the date does not change. On other systems, it measures elapsed
 // time with both Go's monotonic clock and the wall clock, and uses the larger value. There, setting the wall clock
-// forward can end a lease early, and setting it back can hide an equal amount of suspended time.
+// forward can end a lease early, and setting it back can hide an equal amount of suspended time. The same applies if a
+// sandbox forbids the system's clocks, and the client then logs a warning.
+//
+// Without a raw clock, the client counts only nine tenths of a lease's validity, because a time service can slow the
+// other clocks. That is the case on all systems except Linux and Windows.
 package leasehold

@@ -4,17 +4,18 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 )
 
 // The kinds of errors that programs usually handle. Test for them with [errors.Is].
 var (
-	// ErrHeld means that the resource was not free within [Options.Wait]. The reason is HELD, WAIT_OVER or
-	// IN_LOCK_DELAY.
+	// ErrHeld means that the resource was not free within [Options.Wait]: another client has it, this application has
+	// a valid lease on it, or has itself ended a lease with a lock-delay. The reason is HELD, WAIT_OVER or IN_LOCK_DELAY.
 	ErrHeld = errors.New("leasehold: the resource is held")
 	// ErrNotice means a stop notice. It is the [context.Cause] if a lease's context was cancelled while the lease was
-	// still valid: see [Options.Notice], [Options.MaxHold] and [Client.RunShards]. "leasehold revoke" also causes it.
-	// The reason is STOP_NOTICE.
+	// still valid: see [Options.Notice], [Options.MaxHold], [Client.Close] and [Client.RunShards]. "leasehold revoke"
+	// also causes it. The reason is STOP_NOTICE.
 	ErrNotice = errors.New("leasehold: the lease ends soon")
 	// ErrLost means that a lease is over: it has expired, the cluster or this process has ended it, or a store has
 	// refused its token. The reason is LEASE_LOST, or a reason listed for [ErrStaleToken].
@@ -25,8 +26,8 @@ var (
 	ErrStaleToken = errors.New("leasehold: the token is stale")
 	// ErrVersionMismatch means that the condition of [Mutation.Expecting] is false. The reason is VERSION_MISMATCH.
 	ErrVersionMismatch = errors.New("leasehold: the key version does not match")
-	// ErrUnavailable means that the cluster or the store gave no definite response within [Config.Timeout]. A later
-	// call may succeed.
+	// ErrUnavailable means that the cluster or the store gave no definite response within [Config.Timeout], or
+	// that this client's own lost lease or unused grant blocks the resource. A later call may succeed.
 	ErrUnavailable = errors.New("leasehold: the service is unavailable")
 	// ErrClosed means that [Client.Close] or [Store.Close] was called. The reason is CLOSED.
 	ErrClosed = errors.New("leasehold: the client is closed")
@@ -98,6 +99,19 @@ func (e *Error) isUnauthenticated() bool { return e.Reason == "NOT_AUTHENTICATED
 // isConflict reports whether a server of another cluster or database has answered.
 func (e *Error) isConflict() bool {
 	return e.Reason == leaseService.conflict || e.Reason == storeService.conflict
+}
+
+// isWaitLimit reports whether a node has refused a poll, because it has too many waiting calls.
+func (e *Error) isWaitLimit() bool {
+	limit := e.Metadata["name"]
+	return e.Reason == "QUEUE_FULL" && (strings.Contains(limit, "waiting_calls") || strings.Contains(limit, "streams_per_client"))
+}
+
+// asOutage returns a copy that keeps the reason, and matches ErrUnavailable.
+func (e *Error) asOutage() *Error {
+	outage := *e
+	outage.isTransient = true
+	return &outage
 }
 
 // mayBeApplied reports whether the attempt may have had an effect.

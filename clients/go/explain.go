@@ -18,8 +18,6 @@ const (
 	pauseMin = 2 * clockPollInterval
 	// The number of pauses that a client remembers.
 	pausesMax = 32
-	// How long a caller waits for a blocked logger.
-	logWaitMax = 200 * time.Millisecond
 )
 
 // A pauseDetector finds the times in which the process was stopped or the machine was suspended. While the client has a
@@ -90,10 +88,8 @@ func (l *Lease) whyNotRenewed(now clock.Reading) string {
 	switch causes, latest := l.causes(), l.schedule.latest; {
 	case l.isRevoked:
 		return "it was revoked" + causes
-	case l.renewUntil.Remaining(now) == 0 && l.stopTimeout > 0:
-		return fmt.Sprintf("its work has not stopped within the stop_timeout of %v (ShardOptions.StopTimeout)%s", l.stopTimeout, causes)
 	case l.renewUntil.Remaining(now) == 0:
-		return fmt.Sprintf("its max_hold of %v has passed (Options.MaxHold)%s", l.options.MaxHold, causes)
+		return l.whyLimited + causes
 	case causes != "":
 		return unconfirmed + causes
 	case latest != nil:
@@ -137,24 +133,11 @@ func (l *Lease) recordLoss(loss *Error) {
 	}
 }
 
-// log writes a line in the background, after the lease's previous line. The logger belongs to the application, so it may
-// block or use the lease. The caller holds l.mu.
+// log queues a line about the lease. The caller holds l.mu.
 func (l *Lease) log(level slog.Level, message string, cause *Error) {
-	writing, done := context.WithTimeout(context.Background(), logWaitMax)
-	previous := l.logged
-	l.logged = writing.Done()
-	if !l.isFinished { // Otherwise Close may have returned. Such callers wait for the line themselves.
-		l.client.claims.Add(1)
-		context.AfterFunc(writing, l.client.claims.Done)
-	}
-	go func() {
-		defer done()
-		if previous != nil {
-			<-previous
-		}
-		l.client.config.Logger.Log(context.Background(), level, message,
-			"resource", l.fencedAs, "token", l.token, "reason", cause.explanation())
-	}()
+	config := &l.client.config
+	config.Logger.Log(context.Background(), level, message, "resource", l.fencedAs, "token", l.token, "reason", cause.explanation())
+	l.logged = config.logs.written()
 }
 
 // awaitLog waits until the lease's lines are written, because a program often exits as soon as it learns of a loss.

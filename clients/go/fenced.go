@@ -94,13 +94,13 @@ func (s *Store) FencedBy(grant Grant) (*FencedStore, error) {
 	return &FencedStore{store: s, grant: func() Grant { return grant }}, nil
 }
 
-// Get is like [Store.Get], but the store refuses smaller tokens from now on. So no earlier holder can change the value
-// after the read, which makes read-modify-write safe.
+// Get reads a key, and makes the store refuse smaller tokens from now on. So no earlier holder can change the value after
+// the read, which makes read-modify-write safe. Unlike [Store.Get], it fails if the store refuses the token.
 func (f *FencedStore) Get(ctx context.Context, key string) (Entry, error) {
 	if err := f.check(); err != nil {
 		return Entry{}, err
 	}
-	entry, err := f.store.get(ctx, f.request(), key)
+	entry, err := f.store.get(ctx, f.store.deadline(), f.request(), key)
 	f.reportLoss(err)
 	f.unnumbered.observe(entry.Version)
 	return entry, err
@@ -111,7 +111,7 @@ func (f *FencedStore) List(ctx context.Context, prefix string) ([]Entry, error) 
 	if err := f.check(); err != nil {
 		return nil, err
 	}
-	entries, err := f.store.list(ctx, f.request(), prefix)
+	entries, err := f.store.list(ctx, f.store.deadline(), f.request(), prefix)
 	f.reportLoss(err)
 	for _, entry := range entries {
 		f.unnumbered.observe(entry.Version)
@@ -144,17 +144,15 @@ func (f *FencedStore) Write(ctx context.Context, mutations ...Mutation) (version
 	if err != nil {
 		return 0, err
 	}
-	write := &call{method: "Write"}
+	write := &call{method: "Write", deadline: f.store.deadline()}
 	if f.lease == nil {
 		write.mayRetry = func() bool { return write.unsettled == 0 }
 		return f.sendUnnumbered(ctx, write, request)
 	}
-	select {
-	case f.lease.writing <- struct{}{}:
-		defer func() { <-f.lease.writing }()
-	case <-ctx.Done():
-		return 0, cmp.Or(f.check(), interrupted(ctx, nil))
+	if err := f.store.awaitTurn(ctx, f.lease.writing, write); err != nil {
+		return 0, cmp.Or(f.check(), err)
 	}
+	defer func() { <-f.lease.writing }()
 	if err := f.check(); err != nil {
 		return 0, err
 	}
@@ -188,7 +186,7 @@ func (f *FencedStore) Once(ctx context.Context, run string, work func(context.Co
 	// The record is sent even after the lease is lost, because the store accepts it until the next holder has read the
 	// key. It needs no sequence number, because the write is idempotent.
 	record.Proof = f.request().Proof
-	_, err = f.sendUnnumbered(context.WithoutCancel(ctx), &call{method: "Write"}, record)
+	_, err = f.sendUnnumbered(context.WithoutCancel(ctx), &call{method: "Write", deadline: f.store.deadline()}, record)
 	return true, err
 }
 
@@ -208,11 +206,7 @@ func (f *FencedStore) reportLoss(err error) {
 	}
 }
 
-func (f *FencedStore) request() storeRequest {
-	grant := f.grant()
-	proof, _ := hex.DecodeString(grant.Proof) // A lease or FencedBy guarantees valid hex.
-	return storeRequest{Resource: grant.FencedAs, Token: grant.Token, ClusterID: grant.ClusterID, Proof: proof}
-}
+func (f *FencedStore) request() storeRequest { return f.grant().request() }
 
 func (f *FencedStore) writeRequest(mutations ...Mutation) (storeRequest, error) {
 	request := f.request()
@@ -245,8 +239,7 @@ func (f *FencedStore) outcome(write *call, response storeResponse, err error) (u
 		// These refusals consume the sequence number, so all attempts get the same response.
 	case write.unsettled > 0 && failure.isUnsettled:
 		// The error keeps its reason, and matches ErrUnavailable, because callers recognise an unknown outcome by that.
-		unknown := *failure
-		unknown.isTransient, err = true, &unknown
+		err = failure.asOutage()
 	case write.unsettled > 0 && !failure.Is(ErrUnavailable):
 		err = newError("OUTCOME_UNKNOWN", "a write got no response, and its retry was refused: %s", failure.Message)
 	case write.unsettled == 0 && failure.isFault():

@@ -22,6 +22,11 @@ func (l *Lease) Grant() Grant {
 	return Grant{l.fencedAs, l.token, l.clusterID, hex.EncodeToString(l.Proof()), l.options.Shared}
 }
 
+func (g Grant) request() storeRequest {
+	proof, _ := hex.DecodeString(g.Proof) // FencedBy checks the digits. Elsewhere, the store refuses a damaged proof.
+	return storeRequest{Resource: g.FencedAs, Token: g.Token, ClusterID: g.ClusterID, Proof: proof}
+}
+
 var slotSuffix = regexp.MustCompile(`#[0-9]+$`)
 
 // GrantFromEnv returns the grant of the "leasehold lock" that runs this process. A script may also set only

@@ -46,8 +46,8 @@ func (s State) String() string {
 type ending int
 
 const (
-	byLoss    ending = iota
-	byAbandon        // also by Client.Close
+	byLoss ending = iota
+	byAbandon
 	byRelease
 )
 
@@ -61,6 +61,8 @@ type Lease struct {
 	token        uint64
 	slot         int
 	options      Options
+	holder       string
+	grantedAt    clock.Reading // when the grant arrived
 	ttl          time.Duration // as granted
 	noticePeriod time.Duration
 	notes        atomic.Uint64 // the number of the last SetNote
@@ -72,9 +74,11 @@ type Lease struct {
 
 	mu             sync.Mutex
 	validUntil     clock.Moment
-	overdueAt      clock.Moment  // when the state becomes Uncertain
-	renewUntil     clock.Moment  // the end of Options.MaxHold or of stopTimeout; zero after a revocation or a loss
-	stopTimeout    time.Duration // set by askToStop
+	overdueAt      clock.Moment // when the state becomes Uncertain
+	renewUntil     clock.Moment // zero after a revocation or a loss
+	whyLimited     string       // the reason for renewUntil
+	handedOverAt   time.Time
+	hasWaitWarning bool // whether the log has said that a waiter of this client waits for this lease
 	isRevoked      bool
 	isFinished     bool      // whether the client has begun to cancel the claim
 	isInUse        bool      // whether the application has received the lease
@@ -101,7 +105,7 @@ func newLease(c *Client, request acquireRequest, options Options, granted *attem
 	l := &Lease{
 		client: c, requestID: request.RequestID, resource: request.Resource, clusterID: granted.response.ClusterID,
 		fencedAs: cmp.Or(grant.FencedAs, request.Resource), token: grant.Token, slot: grant.Slot, proof: grant.Proof,
-		options: options, ttl: time.Duration(grant.TTL), renewUntil: now.Add(never),
+		options: options, holder: request.Holder, grantedAt: now, ttl: time.Duration(grant.TTL), renewUntil: now.Add(never),
 		lost: make(chan struct{}), writing: make(chan struct{}, 1),
 	}
 	// Clamp the notice period, because the cluster's ttl_max may have shortened the ttl since it was validated.
@@ -259,12 +263,19 @@ func (l *Lease) handOver() bool {
 	if l.remaining(now); l.notice != nil {
 		return false
 	}
-	l.isInUse = true
-	if l.options.MaxHold > 0 {
-		l.renewUntil = now.Add(l.options.MaxHold)
-		l.client.visitBy(l.renewUntil)
+	l.isInUse, l.handedOverAt = true, time.Now()
+	if limit := l.options.MaxHold; limit > 0 {
+		l.limitRenewals(now, limit, fmt.Sprintf("its max_hold of %v has passed (Options.MaxHold)", limit))
 	}
 	return true
+}
+
+// limitRenewals stops the renewals after this time, unless they stop earlier. The caller holds l.mu.
+func (l *Lease) limitRenewals(now clock.Reading, limit time.Duration, why string) {
+	if limit < l.renewUntil.Remaining(now) {
+		l.renewUntil, l.whyLimited = now.Add(limit), why
+		l.client.visitBy(l.renewUntil)
+	}
 }
 
 // discard ends a lease that the application never received.
@@ -299,9 +310,11 @@ func (l *Lease) askToStop(why string, level slog.Level, stopTimeout time.Duratio
 	defer l.mu.Unlock()
 	now := clock.Now()
 	l.remaining(now) // If the lease's own notice is due, its reason says more.
-	if stopTimeout < l.renewUntil.Remaining(now) {
-		l.renewUntil, l.stopTimeout = now.Add(stopTimeout), stopTimeout
+	if l.client.open.Err() != nil {
+		l.applyClose(now) // The worker can get here before Close does.
 	}
+	l.limitRenewals(now, stopTimeout,
+		fmt.Sprintf("its work has not stopped within the stop_timeout of %v (ShardOptions.StopTimeout)", stopTimeout))
 	l.wasAskedToStop = l.wasAskedToStop || l.notice == nil
 	l.giveNotice(why, level)
 }
@@ -368,6 +381,8 @@ func (l *Lease) invalidate(cause *Error, how ending) {
 		l.recordLoss(cause)
 	}
 	l.loss, l.renewUntil = cause, clock.Moment{}
+	l.client.cluster.removeLease()
+	processLeases.remove(l)
 	l.endContexts(cause)
 	close(l.lost)
 }
@@ -376,14 +391,19 @@ func (l *Lease) invalidate(cause *Error, how ending) {
 func (l *Lease) finish(why string, how ending) *cancellation {
 	isComplete := how == byRelease && l.loss == nil && (l.notice == nil || l.wasAskedToStop)
 	isComplete = isComplete && (l.set == nil || !l.set.isInterrupted.Load())
+	isVoluntary := how != byLoss && l.loss == nil
 	l.invalidate(l.lostBecause(why), how)
 	l.isFinished = true
 	skipsLockDelay := !l.isInUse || how == byRelease && l.options.HoldAtLeast == 0
-	l.client.forget(l) // First, because the Cancel may switch clusters only if the client holds no lease.
-	// Close waits for the lease since keep. That ends only here, after the Cancel is counted.
-	defer l.client.claims.Done()
+	claim := newOwnClaim(l.resource, l.holder, l.clusterID, l.options, l.ttl)
+	claim.token, claim.fencedAs = l.token, l.fencedAs
+	claim.delay = max(l.options.LockDelay, l.options.HoldAtLeast-l.confirmedAt.Since(l.grantedAt))
+	if isVoluntary && !skipsLockDelay {
+		claim.delay = 0 // The application has asked for this delay, so the resource counts as held.
+	}
+	defer l.client.forget(l) // Last, so that Close and Acquire always find the lease or its Cancel.
 	request := cancelRequest{RequestID: l.requestID, WorkStopped: skipsLockDelay, IsAbandoned: l.isInUse && !isComplete}
-	return l.client.cancel(request, l.ttl, "resource", l.fencedAs, "token", l.token)
+	return l.client.cancel(claim, request)
 }
 
 // extend applies a response, and reports whether it extends the lease. sent is the request's send time. The caller
@@ -397,11 +417,12 @@ func (l *Lease) extend(sent clock.Reading, answer wireLease, now clock.Reading) 
 		l.giveNotice("it was revoked", slog.LevelWarn)
 	}
 	validFor := time.Duration(answer.ValidFor)/1001*999 - 2*time.Millisecond
-	if sent.Add(validFor).Remaining(now) <= l.validUntil.Remaining(now) {
+	validUntil := sent.Add(sent.Trusted(validFor))
+	if validUntil.Remaining(now) <= l.validUntil.Remaining(now) {
 		return false
 	}
 	renewAfter := validFor - l.ttl*2/3
-	l.validUntil, l.overdueAt = sent.Add(validFor), sent.Add(renewAfter+l.ttl/6)
+	l.validUntil, l.overdueAt = validUntil, sent.Add(renewAfter+l.ttl/6)
 	l.schedule = schedule{sendAt: sent.Add(renewAfter - routineCommitDelay(l.ttl)), dueAt: sent.Add(renewAfter)}
 	if l.confirmedAt = sent; now.Since(l.failedAt) >= now.Since(sent) {
 		l.failures = faults{}

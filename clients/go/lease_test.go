@@ -210,6 +210,35 @@ func TestTheNextCandidateTakesOverAndTheOldLeaderCampaignsAgain(t *testing.T) {
 	resignA()
 }
 
+func TestWorkThatClosesTheClientKeepsItsLeaseUntilItReturns(t *testing.T) {
+	client, resource := begin(t)
+	rival := connect(t, leasehold.Config{})
+	err := client.Do(t.Context(), resource, delayed, func(ctx context.Context, lease *leasehold.Lease) error {
+		must(t, errors.Join(client.Close(), lease.Check()))
+		fails(t, context.Cause(ctx), "STOP_NOTICE", "the client was closed")
+		fails(t, errorOf(rival.Acquire(t.Context(), resource, leasehold.Options{})), "HELD")
+		return nil
+	})
+	matches(t, err, leasehold.ErrNotice)
+	acquire(t, rival, resource, leasehold.Options{})
+}
+
+func TestWorkDoesNotWaitForItsOwnResourceExceptForAnotherSlot(t *testing.T) {
+	client, resource := begin(t)
+	nest := func(outer, inner leasehold.Options) error {
+		return client.Do(t.Context(), resource, outer, func(ctx context.Context, _ *leasehold.Lease) error {
+			ctx, cancel := context.WithTimeout(ctx, testTimeout)
+			defer cancel()
+			return client.Do(ctx, resource, inner, func(context.Context, *leasehold.Lease) error { return nil })
+		})
+	}
+	type options = leasehold.Options
+	must(t, nest(options{Shared: true}, options{Shared: true, Wait: leasehold.Forever}))
+	fails(t, nest(options{Shared: true}, options{Wait: leasehold.Forever}), "HELD", "not reentrant")
+	fails(t, nest(options{Slots: 1}, options{Wait: leasehold.Forever}), "KIND_MISMATCH", "not reentrant")
+	fails(t, nest(options{Slots: 1}, options{Slots: 1, Wait: time.Millisecond}), "WAIT_OVER")
+}
+
 // goroutines returns the stacks of the goroutines of the library and of net/http.
 func goroutines() (stacks []string) {
 	all := make([]byte, 1<<20)
@@ -222,7 +251,7 @@ func goroutines() (stacks []string) {
 }
 
 // This test runs alone, because it moves the clock and counts the goroutines of the whole process.
-func TestCloseEndsAllCallsLeasesAndGoroutines(t *testing.T) {
+func TestCloseEndsAllCallsAndTheGoroutinesEndWithTheLastLease(t *testing.T) {
 	client, resource := connect(t, leasehold.Config{}), newResource(t)
 	lease := acquire(t, client, resource, leasehold.Options{})
 	clock.Suspend(30 * time.Minute)
@@ -248,7 +277,8 @@ func TestCloseEndsAllCallsLeasesAndGoroutines(t *testing.T) {
 	must(t, client.Close())
 	matches(t, <-ended, leasehold.ErrClosed)
 	matches(t, <-ended, leasehold.ErrClosed)
-	fails(t, lease.Release(t.Context()), "LEASE_LOST", "closed")
+	fails(t, context.Cause(lease.Context()), "STOP_NOTICE", "closed")
+	must(t, lease.Release(t.Context()))
 	_, err := client.Acquire(t.Context(), resource, leasehold.Options{})
 	matches(t, err, leasehold.ErrClosed)
 	_, err = client.Get(t.Context(), resource)

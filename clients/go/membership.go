@@ -69,7 +69,7 @@ func (w *shardWorker) join(ctx context.Context, note workerNote) (*Lease, error)
 	})
 	defer warning.Stop()
 	return w.client.Acquire(ctx, w.prefix+w.name,
-		Options{TTL: w.options.TTL, Notice: w.options.Notice, Wait: Forever, Note: note.String(), worker: w.name})
+		Options{TTL: w.options.TTL, Notice: w.options.Notice, Wait: Forever, Note: note.String(), worker: w.name, isMembership: true})
 }
 
 // checkCount fails if a worker with a smaller token, or the holder of a shard, uses a different shard count.

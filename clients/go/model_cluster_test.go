@@ -16,6 +16,7 @@ import (
 	"path"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	leasehold "example.com/leasehold/clients/go"
@@ -51,11 +52,12 @@ type claim struct {
 
 // A record is the cluster's state of a claim.
 type record struct {
-	token     uint64 // 0 before the grant
-	expiresAt time.Duration
-	endReason string
-	wasForced bool
-	isRevoked bool
+	token                uint64 // 0 before the grant
+	grantedAt, expiresAt time.Duration
+	skipsDelay           bool
+	endReason            string
+	wasForced            bool
+	isRevoked            bool
 }
 
 // A message is a request, and later its response.
@@ -64,7 +66,7 @@ type message struct {
 	method, node string
 	body         struct {
 		Resource, RequestID, TTL, LockDelay, HoldAtLeast, Token string
-		MaxCommitDelay                                          string
+		Note, MaxCommitDelay                                    string
 		RequestIDs                                              []string
 		WorkStopped, IsAbandoned                                bool
 	}
@@ -129,6 +131,9 @@ func (m *model) RoundTrip(request *http.Request) (*http.Response, error) {
 	if r.method == "Status" {
 		return jsonResponse(http.StatusOK, object{"clusterId": fakeClusterID}), nil
 	}
+	if r.method == "Get" && strings.Contains(request.URL.Path, "LeaseService") {
+		return jsonResponse(http.StatusForbidden, object{"reason": "NOT_ALLOWED", "metadata": notApplied}), nil
+	}
 	if err := json.NewDecoder(request.Body).Decode(&r.body); err != nil {
 		panic(err)
 	}
@@ -145,6 +150,13 @@ func (m *model) RoundTrip(request *http.Request) (*http.Response, error) {
 }
 
 func (m *model) send(r *message) {
+	if r.body.Note == tryLockNote {
+		m.answerTryLock(r)
+		return
+	} else if r.method == "Cancel" && m.claims[r.body.RequestID] == nil {
+		r.answerNow(jsonResponse(http.StatusOK, object{})) // A try-lock has reached its deadline.
+		return
+	}
 	r.network, r.sentAt, r.dueAt = m.network, m.now(), m.now()
 	r.suspended, r.longSuspended, r.variant = m.suspended, m.longSuspended, m.random.IntN(3)
 	if r.isRefused() && r.method != "Acquire" && r.method != "Renew" {
@@ -221,7 +233,7 @@ func (m *model) apply(r *message) {
 		case record.token == 0 && r.method == "Cancel":
 			record.endReason = "cancelled"
 		case record.token == 0:
-			record.token, record.expiresAt = uint64(len(m.claims)), m.now()+c.ttl
+			record.token, record.grantedAt, record.expiresAt = uint64(len(m.claims)), m.now(), m.now()+c.ttl
 		case record.expiresAt <= m.now():
 			record.endReason = "expired"
 		case r.method == "Renew" && !record.isRevoked:
@@ -235,7 +247,7 @@ func (m *model) apply(r *message) {
 			record.token, record.expiresAt - m.now(), proof, record.endReason, record.isRevoked, "",
 		})
 		if r.method == "Cancel" && record.endReason == "" {
-			record.endReason = "cancelled"
+			record.endReason, record.expiresAt, record.skipsDelay = "cancelled", m.now(), r.body.WorkStopped
 		}
 	}
 }
@@ -294,7 +306,10 @@ func (r *message) encodeResponse() *http.Response {
 	case r.isForStore():
 		return jsonResponse(http.StatusOK, object{})
 	case r.method == "Cancel":
-		return jsonResponse(http.StatusOK, object{"wasLive": r.results[0].endReason == ""})
+		if result := r.results[0]; result.endReason == "" {
+			return jsonResponse(http.StatusOK, object{"wasLive": true, "releasedToken": fmt.Sprint(result.token)})
+		}
+		return jsonResponse(http.StatusOK, object{})
 	}
 	var results []object
 	for i, result := range r.results {

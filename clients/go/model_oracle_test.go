@@ -30,7 +30,7 @@ var importantStates = []string{
 	"a renewal succeeds after the caller's context has ended",
 	"MaxHold ends a lease that was renewed after a stop notice",
 	"a method sees a deadline before the timer does",
-	"lost: no renewal", "lost: max_hold", "lost: forced", "lost: replaced", "lost: closed", "lost: revoked",
+	"lost: no renewal", "lost: max_hold", "lost: forced", "lost: replaced", "lost: after the client was closed", "lost: revoked",
 	"lost: the store refuses",
 	"a waiting claim gets a revoked grant",
 	"a retried Acquire gets a revoked grant",
@@ -48,6 +48,9 @@ var importantStates = []string{
 	"the application ends a lease with a refused token",
 	"a lease with a refused token runs out",
 	"SetNote finds a loss",
+	"Close finds a valid lease", "a renewal succeeds after Close", "a release after Close",
+	"the application's own lock-delay reads as held", "a lease with a refused token reads as an outage",
+	"a pending Cancel reads as an outage", "an accidental lock-delay reads as an outage", "a try-lock waits for a Cancel",
 	"a release after a stop notice",
 	"Do reports a stop notice as a loss",
 	"a release with HoldAtLeast",
@@ -75,7 +78,7 @@ type oracle struct {
 	proof      []byte
 	validUntil time.Duration
 	isInUse    bool
-	holdUntil  time.Duration // the end of MaxHold
+	holdUntil  time.Duration // the end of MaxHold, or of the renewals after Close
 
 	renewBy               time.Duration
 	renewal               *message // the latest attempt since the last extension
@@ -93,6 +96,7 @@ type oracle struct {
 	interrupted       *message        // a poll that a rotation has ended, until it is retried
 	isRevoked         bool
 	isRevocationCause bool // whether the revocation has caused the stop notice
+	isCloseCause      bool // whether Close has caused it
 	followsRevocation bool // whether the holder's previous claim was revoked
 	isRefused         bool // whether the lease was lost because the store has refused its token
 	isKept            bool // whether the claim of that lost lease must still stay
@@ -105,6 +109,7 @@ type oracle struct {
 
 	isComplete              bool // whether the application has released the valid lease before a stop notice
 	workStopped             bool
+	hasAskedForDelay        bool // whether the application has ended the valid lease without skipping its delay
 	firstCancel, lastCancel time.Time
 	cancels                 int // the attempts that may have had an effect
 	isCancelled             bool
@@ -155,7 +160,7 @@ func (m *model) lose(c *claim, reason string) {
 	}
 	if c.isValid() {
 		c.isLost, c.lossReason, c.releaseErr = true, reason, leasehold.ErrLost
-		c.countsAsLoss = reason != "closed" && reason != "this process"
+		c.countsAsLoss = reason != "this process"
 		m.reach(true, "lost: "+reason)
 		if m.now() < m.polledBy {
 			c.lossReason = "" // After a suspension, the client can find another true reason first.
@@ -177,6 +182,8 @@ func (m *model) onTime() {
 		case !c.isValid():
 		case now >= c.validUntil && c.isRevoked:
 			m.lose(c, "revoked")
+		case now >= c.validUntil && now >= c.holdUntil && c.holder.options.MaxHold == 0:
+			m.lose(c, "after the client was closed")
 		case now >= c.validUntil && now >= c.holdUntil:
 			m.reach(c.wasRenewedAfterNotice, "MaxHold ends a lease that was renewed after a stop notice")
 			m.lose(c, "max_hold")
@@ -366,6 +373,7 @@ func (m *model) extend(c *claim, r *message, got result) {
 		return
 	}
 	m.reach(c.isInUse && r != c.renewal, "a renewal succeeds after its hedged request was sent")
+	m.reach(m.isClosed, "a renewal succeeds after Close")
 	m.reach(c.hasNotice, "a renewal succeeds after a stop notice")
 	m.reach(c.isRevoked && !got.isRevoked, "an earlier renewal extends a revoked lease")
 	m.reach(c.holder.ctx.Err() != nil, "a renewal succeeds after the caller's context has ended")
@@ -386,6 +394,8 @@ func (m *model) expectEnd(h *holder, isRelease bool, timeout time.Duration, chec
 		m.reach(isRelease && c.hasNotice, "a release after a stop notice")
 		m.reach(isRelease && h.options.HoldAtLeast > 0, "a release with HoldAtLeast")
 		c.isComplete = isRelease && c.isValid() && !c.hasNotice
+		m.reach(m.isClosed, "a release after Close")
+		c.hasAskedForDelay = c.isValid() && (!isRelease || h.options.HoldAtLeast > 0)
 		m.lose(c, "this process")
 		c.isReleasing, c.releaseErr = true, leasehold.ErrUnavailable
 		c.workStopped = isRelease && h.options.HoldAtLeast == 0
@@ -402,8 +412,7 @@ func (m *model) expectRelease(h *holder, isRelease bool, timeout time.Duration) 
 			return isLoss(err) && errors.Is(err, leasehold.ErrStaleToken)
 		}
 		return !c.isReleasing && errors.Is(err, c.releaseErr) ||
-			time.Since(began) >= timeout && errors.Is(err, context.DeadlineExceeded) ||
-			m.isClosed && c.releaseErr == leasehold.ErrUnavailable && errors.Is(err, leasehold.ErrClosed)
+			time.Since(began) >= timeout && errors.Is(err, context.DeadlineExceeded)
 	})
 }
 
@@ -425,8 +434,9 @@ func (m *model) expectDo(h *holder, result error) *endCall {
 	})
 }
 
-func (m *model) onClosed(err error) {
-	for _, c := range m.claims {
+func (m *model) onClosed(ended []*claim, err error) {
+	m.hasCloseReturned = true
+	for _, c := range ended {
 		m.require(c.holder, err != nil || !c.mustRetryCancel(), "Close succeeds only after each Cancel has a response")
 	}
 }
@@ -477,6 +487,7 @@ func (m *model) checkHolder(h *holder) {
 			"the cause is the stop notice or the loss")
 		m.require(h, c.isLost || strings.Contains(c.cause.Error(), "max_hold") == (now >= c.holdUntil),
 			"the cause explains the stop notice")
+		m.require(h, c.isLost || strings.Contains(c.cause.Error(), "closed") == c.isCloseCause, "the cause names Close")
 		m.require(h, strings.Contains(c.cause.Error(), "revoked") == c.isRevocationCause, "the cause names a revocation")
 	}
 	h.endCalls = slices.DeleteFunc(h.endCalls, func(call *endCall) bool {

@@ -4,7 +4,7 @@ package leasehold_test
 
 // A model-based test of the life of a lease. It runs random sequences of events against the public API, in the fake
 // time of testing/synctest. This file has the events, model_cluster_test.go has the fake cluster and network, and
-// model_oracle_test.go and model_reports_test.go have the invariants.
+// the other model_*_test.go files have the invariants.
 //
 // PROPTEST_CASES sets the number of sequences, and PROPTEST_RNG_SEED the first seed, as in the Rust tests. A seed does
 // not fix the client's jitter or the order of its goroutines, so a failure prints all events and messages.
@@ -28,12 +28,14 @@ import (
 
 	leasehold "example.com/leasehold/clients/go"
 	"example.com/leasehold/clients/go/internal/clock"
+	"example.com/leasehold/clients/go/internal/hooks"
 )
 
 const (
 	defaultSequences  = 250
 	eventsPerSequence = 55
 	requestTimeout    = 2 * time.Second
+	renewAfterClose   = 2 * time.Minute
 )
 
 var errPanic = errors.New("the work has panicked")
@@ -69,6 +71,9 @@ var events = []struct {
 	{4, func(m *model, _ *holder) { m.rotateBearer() }},
 	{2, func(m *model, _ *holder) { m.acquire(); m.settle(); m.rotateBearer() }},
 	{2, func(m *model, h *holder) { m.useStore(h); m.settle(); m.end(h) }},
+	{6, (*model).tryLock},
+	{2, (*model).tryLockAfterLostCancel},
+	{2, func(m *model, h *holder) { m.useStore(h); m.settle(); m.tryLock(h) }},
 }
 
 // This test runs alone, because the whole process has one clock.
@@ -101,10 +106,10 @@ type model struct {
 	longSuspended time.Duration // the part of suspended that the client must be able to measure
 	polledBy      time.Duration // when the client must have noticed the latest suspension
 
-	client   *leasehold.Client
-	store    *leasehold.Store
-	isClosed bool
-	holders  []*holder // the index is the name of the resource
+	client                     *leasehold.Client
+	store                      *leasehold.Store
+	isClosed, hasCloseReturned bool
+	holders                    []*holder // the index is the name of the resource
 
 	network  network
 	inFlight []*message
@@ -165,10 +170,10 @@ func runSequence(t *testing.T, seed uint64, reached map[string]int, bearerFile s
 	defer m.store.Close()
 	// All goroutines of the client must end, or synctest reports a deadlock.
 	t.Cleanup(func() {
-		if !m.isClosed {
-			go client.Close()
+		if t.Failed() {
+			hooks.Discard(client)
 		}
-		time.Sleep(requestTimeout)
+		time.Sleep(requestTimeout + time.Second)
 	})
 
 	var weighted []func(*model, *holder)
@@ -180,12 +185,20 @@ func runSequence(t *testing.T, seed uint64, reached map[string]int, bearerFile s
 	m.log("PROPTEST_RNG_SEED=%d", seed)
 	m.acquire()
 	m.settle()
-	for range eventsPerSequence {
+	closeAt := eventsPerSequence - 1 - pick(m, 0, m.random.IntN(10))
+	for i := range eventsPerSequence {
 		pick(m, weighted...)(m, pick(m, m.holders[max(len(m.holders)-2, 0):]...))
-		m.settle()
+		if m.settle(); i == closeAt {
+			m.sleep(pick(m, 0, 0, 5*time.Second))
+			m.closeClient()
+		}
 	}
-	m.sleep(pick(m, 0, 5*time.Second))
-	m.closeClient()
+	if m.random.IntN(10) == 0 {
+		m.setNetwork(healthy)
+		m.sleep(renewAfterClose + 6*time.Second)
+	}
+	m.sleep(requestTimeout)
+	m.require(nil, m.hasCloseReturned, "Close returns within the timeout")
 	for _, h := range m.holders {
 		m.end(h)
 		m.settle()
@@ -466,15 +479,20 @@ func (m *model) useStore(h *holder) {
 func (m *model) closeClient() {
 	m.log("the client is closed")
 	m.isClosed = true
-	for _, h := range m.holders {
-		m.lose(h.claim, "closed")
+	var ended []*claim
+	for _, c := range m.claims {
+		if c.isValid() {
+			if m.reach(true, "Close finds a valid lease"); c.holder.options.MaxHold == 0 {
+				c.holdUntil = m.now() + renewAfterClose
+			}
+			c.isCloseCause, c.hasNotice = !c.hasNotice, true
+		} else if !c.isKept {
+			ended = append(ended, c)
+		}
 	}
-	hasReturned := false
 	go func() {
 		err := m.client.Close()
-		m.inbox <- func() { hasReturned = true; m.onClosed(err) }
+		m.inbox <- func() { m.onClosed(ended, err) }
 	}()
 	m.settle()
-	m.sleep(requestTimeout)
-	m.require(m.holders[0], hasReturned, "Close returns within the timeout")
 }

@@ -102,7 +102,7 @@ func (n *node) link(lane lane) *link {
 // use makes l the link for new attempts. The caller holds n.mu.
 func (n *node) use(l *link) {
 	if old := n.links[l.lane]; old != nil && old != l {
-		go old.transport.CloseIdleConnections()
+		n.cluster.spawn(old.transport.CloseIdleConnections)
 	}
 	n.links[l.lane] = l
 }
@@ -117,6 +117,8 @@ func (e dialError) Unwrap() error { return e.error }
 // attempt.
 func (l *link) dial(context.Context, string, string) (net.Conn, error) {
 	n := l.node
+	n.cluster.tasks.add()
+	defer n.cluster.tasks.done()
 	l.rejection.Store(nil)
 	ctx, cancel := context.WithTimeout(n.cluster.ctx, connectTimeout)
 	defer cancel()
@@ -137,13 +139,18 @@ func (l *link) dial(context.Context, string, string) (net.Conn, error) {
 		}
 		opened = encrypted
 	}
-	return &connection{Conn: opened, link: l, forget: context.AfterFunc(n.cluster.ctx, func() { raw.Close() })}, nil
+	n.cluster.tasks.add() // until net/http closes the connection, which is the last step of its goroutine
+	keepOpen := context.AfterFunc(n.cluster.ctx, func() { raw.Close() })
+	return &connection{Conn: opened, link: l, forget: sync.OnceFunc(func() {
+		keepOpen()
+		n.cluster.tasks.done()
+	})}, nil
 }
 
 type connection struct {
 	net.Conn
 	link    *link
-	forget  func() bool
+	forget  func()
 	hasRead bool
 }
 
@@ -163,7 +170,7 @@ func (c *connection) Read(buffer []byte) (int, error) {
 }
 
 func (c *connection) Close() error {
-	c.forget()
+	defer c.forget()
 	return c.Conn.Close()
 }
 
@@ -190,15 +197,17 @@ func (l *link) finished(isAnswered bool) {
 		l.answeredAt, l.isSilent = time.Now(), false
 		n.use(l)
 	} else if n.links[l.lane] != l {
-		go l.transport.CloseIdleConnections()
+		n.cluster.spawn(l.transport.CloseIdleConnections)
 	}
 }
 
 // post makes one attempt of a unary call, and decodes the response into response. With a clusterID, only a node of that
-// cluster accepts it. The node's timeout is limit, and the client's is a quarter longer. After a rotation of the
-// credentials, the attempt starts again.
-func (l *link) post(parent context.Context, method, clusterID string, limit time.Duration, request, response any) *Error {
-	ctx, cancel := context.WithTimeout(parent, limit+limit/4)
+// cluster accepts it. The node's timeout is limit, and the client's is longer by a quarter, or by grace if that
+// is more. After a rotation of the credentials, the attempt starts again.
+func (l *link) post(
+	parent context.Context, method, clusterID string, limit, grace time.Duration, request, response any,
+) *Error {
+	ctx, cancel := context.WithTimeout(parent, limit+max(limit/4, grace))
 	defer cancel()
 	header := http.Header{
 		"Content-Type":       {"application/json"},
@@ -216,7 +225,7 @@ func (l *link) post(parent context.Context, method, clusterID string, limit time
 	}
 	l.finished(failure == nil || !failure.isFault())
 	if next := l.afterRotation(failure, bearer); next != nil {
-		return next.post(parent, method, clusterID, limit, request, response)
+		return next.post(parent, method, clusterID, limit, grace, request, response)
 	}
 	return failure
 }
@@ -286,6 +295,10 @@ func (n *node) serverError(sent *wireError) *Error {
 	failure := sent.decode()
 	if failure.Reason == "OTHER_CLUSTER" {
 		n.cluster.recordCluster(n, failure.Metadata["found"])
+	} else if failure.Reason == "WRONG_DATABASE" {
+		// The store may have been restored. Only a survey can tell whether the stores differ.
+		n.cluster.surveyNext()
+		failure.Reason, failure.Message = "DATABASE_UNAVAILABLE", n.String()+" has another database now, and not all stores have confirmed it"
 	} else if failure.isFault() {
 		failure.Message = n.quote(failure)
 	}

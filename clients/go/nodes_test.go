@@ -40,9 +40,13 @@ func (s script) RoundTrip(request *http.Request) (*http.Response, error) {
 	return s(slices.Index(threeNodes, request.URL.Host), path.Base(request.URL.Path), request)
 }
 
+func fakeClocks() clock.Sample {
+	now := time.Duration(time.Now().UnixNano())
+	return clock.Sample{Monotonic: now, Raw: now, Boot: now}
+}
+
 func inFakeTime(t *testing.T, test func(*testing.T)) {
-	clock.SetPortable(true)
-	defer clock.SetPortable(false)
+	defer clock.Replace(func() (clock.Sample, error) { return fakeClocks(), nil })()
 	// With parallel goroutines, synctest sometimes crashes the race detector (https://go.dev/issue/78156).
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
 	synctest.Test(t, test)
@@ -115,7 +119,7 @@ func TestALiveWaiterIsDisconnectedOnlyBrieflyAfterABrokenPollEvenIfANodeHangs(t 
 			markedAt = time.Now()
 			close(latest)
 			mu.Unlock()
-			if isMarkedAfter(1500 * time.Millisecond) { // That is enough to try the hung node first.
+			if isMarkedAfter(2500 * time.Millisecond) { // That is enough to try the hung node first.
 				t.Fatal("the waiter has not polled again")
 			}
 		}
@@ -231,21 +235,67 @@ func TestAWriteWithAnUnknownReasonIsUnavailableUnlessItWasNotApplied(t *testing.
 	})
 }
 
-func TestABlockedLoggerDelaysNoStopNoticeAndNoRenewal(t *testing.T) {
+func TestOneDeadlineCoversAllPagesOfAListAndAllQueuedWrites(t *testing.T) {
 	inFakeTime(t, func(t *testing.T) {
-		reader, writer := io.Pipe()
-		config := leasehold.Config{Logger: slog.New(slog.NewTextHandler(writer, nil))}
-		client := connectTo(t, config, func(int, string, *http.Request) (*http.Response, error) { return respond(false) })
-		other := acquire(t, client, "a", leasehold.Options{})
-		lease := acquire(t, client, "b", leasehold.Options{MaxHold: time.Second})
-		<-lease.Context().Done()
-		time.Sleep(25 * time.Second)
-		must(t, lease.Release(t.Context()))
-		time.Sleep(time.Minute)
-		must(t, other.Check())
-		if count, err := reader.Read(make([]byte, 1000)); count == 0 {
-			t.Errorf("the logger was not blocked: %v", err)
+		nodes := script(func(_ int, method string, r *http.Request) (*http.Response, error) {
+			if method != "List" && method != "Write" {
+				return respond(false)
+			}
+			select {
+			case <-time.After(150 * time.Millisecond):
+			case <-r.Context().Done():
+			}
+			return jsonResponse(http.StatusOK, object{"nextPageToken": "more"}), nil
+		})
+		config := leasehold.Config{Stores: threeNodes, Timeout: time.Second}
+		client := connectTo(t, config, nodes)
+		store, err := leasehold.NewStore(config.WithTransport(nodes))
+		must(t, err)
+		defer store.Close()
+		lease := acquire(t, client, "a", leasehold.Options{})
+		passedOn, err := store.FencedBy(lease.Grant())
+		must(t, err)
+		for name, call := range map[string]func() error{
+			"Client.List":         func() error { return errorOf(client.List(t.Context(), "")) },
+			"Store.List":          func() error { return errorOf(store.List(t.Context(), "a", "")) },
+			"a numbered write":    func() error { return errorOf(store.Fenced(lease).Put(t.Context(), "key", nil)) },
+			"an unnumbered write": func() error { return errorOf(passedOn.Put(t.Context(), "key", nil)) },
+		} {
+			began, results, outages := time.Now(), make(chan error, 20), 0
+			for range cap(results) {
+				go func() { results <- call() }()
+			}
+			for range cap(results) {
+				outages += oneIf(errors.Is(<-results, leasehold.ErrUnavailable))
+			}
+			if took := time.Since(began); outages == 0 || took > config.Timeout {
+				t.Errorf("%s: %d calls have failed after %v", name, outages, took)
+			}
 		}
+	})
+}
+
+func TestACancelThatWasGivenUpIsRepeatedBeforeAResourceReadsAsHeld(t *testing.T) {
+	inFakeTime(t, func(t *testing.T) {
+		var isLeaderless, isHeld atomic.Bool // Without a leader, no lease expires.
+		logged := new(syncBuffer)
+		config := leasehold.Config{Timeout: time.Second, Logger: slog.New(slog.NewTextHandler(logged, nil))}
+		client := connectTo(t, config, func(_ int, method string, _ *http.Request) (*http.Response, error) {
+			switch {
+			case isLeaderless.Load():
+				return jsonResponse(http.StatusServiceUnavailable, object{"reason": "NO_LEADER", "metadata": notApplied}), nil
+			case method == "Acquire" && isHeld.Swap(true):
+				return jsonResponse(http.StatusConflict, object{"reason": "HELD", "metadata": notApplied}), nil
+			case method == "Cancel":
+				isHeld.Store(false)
+			}
+			return respond(false)
+		})
+		acquire(t, client, "a", leasehold.Options{})
+		isLeaderless.Store(true)
+		waitFor(t, "the end of the Cancel", func() bool { return logged.contains("could not release") })
+		isLeaderless.Store(false)
+		acquire(t, client, "a", leasehold.Options{})
 	})
 }
 
@@ -260,7 +310,7 @@ func keepPoll(r *http.Request) (*http.Response, error) {
 	}
 }
 
-func TestAWaiterStaysAtTheOnlyWorkingNodeWithFewPolls(t *testing.T) {
+func TestAWaiterStaysAtTheOnlyWorkingNodeWithOnePoll(t *testing.T) {
 	for _, others := range []string{"close at once", "close late", "refuse the token"} {
 		inFakeTime(t, func(t *testing.T) {
 			var open, failed atomic.Int64
@@ -292,7 +342,7 @@ func TestAWaiterStaysAtTheOnlyWorkingNodeWithFewPolls(t *testing.T) {
 			for range 120 {
 				time.Sleep(time.Second)
 				synctest.Wait()
-				if count := open.Load(); count < 1 || count > 4 || failed.Load() == 0 {
+				if count := open.Load(); count != 1 || failed.Load() == 0 {
 					t.Fatalf("the other nodes %s, and the working node has %d polls", others, count)
 				}
 			}
@@ -417,7 +467,7 @@ func TestAReleaseWhoseContextEndsNamesTheLastFault(t *testing.T) {
 	})
 }
 
-func TestAStopNoticeOrLossOfOneLeaseAbandonsItsWholeSet(t *testing.T) {
+func TestAStopNoticeOrLossOfOneLeaseAbandonsItsWholeSetAndALossIsReported(t *testing.T) {
 	for event, want := range map[string]int64{"nothing": 0, "its release": 0, "a revocation": 2, "a forced release": 2} {
 		inFakeTime(t, func(t *testing.T) {
 			var abandoned atomic.Int64
@@ -454,7 +504,7 @@ func TestAStopNoticeOrLossOfOneLeaseAbandonsItsWholeSet(t *testing.T) {
 			}
 			time.Sleep(15 * time.Second)
 			must(t, set.Get("b").Context().Err())
-			if err := set.Release(t.Context()); abandoned.Load() != want {
+			if err := set.Release(t.Context()); abandoned.Load() != want || isLoss(err) != (event == "a forced release") {
 				t.Errorf("after %s, %d leases are abandoned (%v)", event, abandoned.Load(), err)
 			}
 		})

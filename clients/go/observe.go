@@ -135,6 +135,6 @@ func (c *Client) startFeed(resource string) *feed {
 			o.push(result)
 		}
 	}}
-	go w.run(ctx)
+	c.cluster.spawn(func() { w.run(ctx) })
 	return f
 }

@@ -44,7 +44,7 @@ type renewal struct {
 	backoff        time.Duration // after a failure; the same for all leases, so that they are retried together
 }
 
-// keep registers a new lease with the renewer. The caller must already be counted in c.claims, which Close waits for.
+// keep registers a new lease with the renewer.
 func (c *Client) keep(lease *Lease) error {
 	defer c.visitBy(lease.schedule.sendAt) // after the unlock
 	c.mu.Lock()
@@ -53,14 +53,15 @@ func (c *Client) keep(lease *Lease) error {
 		return closed()
 	}
 	if !c.cluster.addLease(lease.clusterID) {
-		return newError("OTHER_CLUSTER", "the client has left the cluster %s, which granted %s", lease.clusterID, lease)
+		return errClusterLeft
 	}
 	if len(c.leases) == 0 {
 		c.pauses.restart()
 	}
-	c.claims.Add(1)
+	c.kept.add()
 	c.leases[lease] = struct{}{}
-	c.resources[lease.resource]++
+	c.recordGrant(lease)
+	processLeases.add(lease)
 	return nil
 }
 
@@ -69,16 +70,9 @@ func (c *Client) forget(lease *Lease) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.leases, lease)
-	if c.resources[lease.resource]--; c.resources[lease.resource] == 0 {
-		delete(c.resources, lease.resource)
-	}
-	c.cluster.removeLease()
-}
-
-func (c *Client) holds(resource string) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.resources[resource] > 0
+	delete(c.resources[lease.resource].leases, lease)
+	c.unuse(lease.resource)
+	c.kept.done()
 }
 
 func (c *Client) held() []*Lease {
@@ -102,7 +96,7 @@ func (c *Client) visitBy(moment clock.Moment) {
 func (c *Client) renewer() {
 	for timer := time.NewTimer(never); ; {
 		select {
-		case <-c.open.Done():
+		case <-c.cluster.ctx.Done():
 			return
 		case <-c.wake:
 		case <-timer.C:
@@ -126,6 +120,12 @@ func (c *Client) renewer() {
 // visit starts the renewals that are due, and returns the time until the next visit. Leases that are due within a
 // twelfth of their ttl are renewed early, so that many leases need few calls and few visits.
 func (c *Client) visit(now clock.Reading) time.Duration {
+	if err := now.Failure(); err != nil {
+		c.clockWarning.Do(func() {
+			c.config.Logger.Warn("leasehold: cannot read the system's clocks; using the wall clock to notice a suspension, "+
+				"and counting nine tenths of each lease", "error", err)
+		})
+	}
 	next := never
 	var soon []*Lease
 	for _, l := range c.held() {
@@ -174,7 +174,7 @@ func (c *Client) visit(now clock.Reading) time.Duration {
 		l.mu.Unlock()
 	}
 	for _, r := range renewals {
-		go c.renew(r)
+		c.cluster.spawn(func() { c.renew(r) })
 	}
 	return next
 }
@@ -189,12 +189,12 @@ func (c *Client) renew(r *renewal) {
 		request.RequestIDs, limit = append(request.RequestIDs, l.requestID), max(limit, min(l.ttl, attemptMax))
 	}
 	sent := clock.Now()
-	fault := r.link.post(c.open, leaseService.path+"Renew", r.clusterID, limit, request, &response)
+	fault := r.link.post(c.cluster.ctx, leaseService.path+"Renew", r.clusterID, limit, 0, request, &response)
 	if fault == nil && len(response.Results) != len(r.leases) {
 		fault = newError("OUTCOME_UNKNOWN", "%s sent %d results for %d leases",
 			r.link.node, len(response.Results), len(r.leases))
 	}
-	if c.open.Err() != nil {
+	if c.cluster.ctx.Err() != nil {
 		return
 	} else if fault != nil {
 		c.cluster.surveySoon()

@@ -19,7 +19,7 @@ type LeaseSet struct {
 }
 
 // AcquireAll is like [Client.Acquire] for several resources: it returns all leases or none. [Options.Wait] applies to
-// all of them together, and a repeated name counts once.
+// all of them together, and so does [Config.Timeout]. A repeated name counts once.
 //
 // The client holds the first leases while it waits for the next. Two calls never deadlock, because all clients acquire
 // their resources in byte order of the names. After an error, the unused leases end without a lock-delay.
@@ -61,8 +61,8 @@ func (c *Client) acquireAll(ctx context.Context, resources []string, options Opt
 	c.mu.Lock()
 	isOpen := c.open.Err() == nil
 	if isOpen {
-		c.claims.Add(1)
-		defer c.claims.Done()
+		c.pending.add()
+		defer c.pending.done()
 		c.stats.Waiting++
 	}
 	c.mu.Unlock()
@@ -76,28 +76,35 @@ func (c *Client) acquireAll(ctx context.Context, resources []string, options Opt
 	defer c.count(func(s *Stats) {
 		s.Waiting, s.Grants, s.WaitTime = s.Waiting-1, s.Grants+uint64(len(granted)), s.WaitTime+time.Since(began)
 	})
-	for {
-		leases, err := c.acquireEach(ctx, resources, options, began)
+	for waitEnds := began.Add(options.Wait); ; {
+		leases, err := c.acquireEach(ctx, resources, options, waitEnds)
 		if err == nil && handOverAll(leases) {
 			return leases, nil
 		}
-		_ = endAll(ctx, leases, (*Lease).discard) // Without a response, the releases continue in the background.
-		if err != nil {
+		deadline := waitEnds.Add(c.config.Timeout)
+		discarding, cancel := context.WithDeadline(ctx, deadline)
+		_ = endAll(discarding, leases, (*Lease).discard) // Without a response, the releases continue in the background.
+		if cancel(); err != nil {
+			c.config.logs.flush()
 			return nil, err
 		}
 		// A lease got a stop notice while the client waited for another. Start over to preserve the lock order.
-		if limit := cmp.Or(options.Wait, c.config.Timeout); time.Since(began) >= limit {
-			return nil, newError("WAIT_OVER", "%q were not held together within %v", resources, limit)
+		if !time.Now().Before(deadline) {
+			return nil, newError("OUTCOME_UNKNOWN", "%q were not held together in time, because one lease ended early", resources)
 		}
 	}
 }
 
 // acquireEach acquires the resources in order. On error, it also returns the leases acquired so far.
 func (c *Client) acquireEach(
-	ctx context.Context, resources []string, options Options, began time.Time,
+	ctx context.Context, resources []string, options Options, waitEnds time.Time,
 ) (leases []*Lease, err error) {
 	for _, resource := range resources {
-		lease, err := c.acquire(ctx, resource, options, max(options.Wait-time.Since(began), 0))
+		acquire := c.acquire
+		if c.isNested(ctx, resource, options) {
+			acquire = c.acquireNested
+		}
+		lease, err := acquire(ctx, resource, options, waitEnds)
 		if err != nil {
 			return leases, err
 		}

@@ -62,6 +62,7 @@ type Shard struct {
 //
 // When ctx ends, the worker leaves: RunShards sends a stop notice to all shards, waits for their work, and waits up to
 // [Config.Timeout] for the releases. Then it returns nil. [Client.Stats] counts idle shards, and ready workers.
+// After [Client.Close], the worker leaves in the same way, and RunShards returns [ErrClosed].
 //
 // RunShards logs errors, and retries forever. Only during its first join, it returns an error that needs an operator,
 // such as a missing permission. If the group uses a different count, the reason is BAD_FIELD.
@@ -81,6 +82,7 @@ func (c *Client) RunShards(
 	defer w.leave()
 	w.run(ctx)
 	w.tasks.Wait()
+	c.config.logs.flush()
 	if w.err == nil && context.Cause(ctx) == ErrClosed {
 		return closed()
 	}
@@ -169,7 +171,7 @@ func (w *shardWorker) pauseOrLeave(ctx context.Context, err error) {
 	switch {
 	case ctx.Err() != nil, w.client.open.Err() != nil:
 		<-ctx.Done() // Closing the client ends ctx a moment later.
-	case isTransient(err) || w.hasJoined.Load():
+	case w.isTransient(err) || w.hasJoined.Load():
 		if !w.hasWarned.Swap(true) {
 			defer w.hasWarned.Store(false)
 			w.logger.Warn("leasehold: a worker request failed; retrying in 1s", "error", err)
@@ -181,9 +183,9 @@ func (w *shardWorker) pauseOrLeave(ctx context.Context, err error) {
 }
 
 // isTransient reports whether an error can end without an operator.
-func isTransient(err error) bool {
+func (w *shardWorker) isTransient(err error) bool {
 	failure := detailsOf(err)
-	return failure.Is(ErrUnavailable) || failure.Is(ErrHeld) || strings.HasPrefix(failure.Reason, "TOO_MANY_") ||
+	return w.client.cluster.isOutage(failure) || failure.Is(ErrHeld) || strings.HasPrefix(failure.Reason, "TOO_MANY_") ||
 		failure.Reason == "ENDED" || failure.Reason == "GRACE_PERIOD"
 }
 
@@ -341,7 +343,7 @@ func (w *shardWorker) claimSlot(ctx context.Context, isFirst bool) *Lease {
 		switch lease, err := w.client.Acquire(ctx, w.group, options); {
 		case err == nil:
 			return lease
-		case ctx.Err() != nil, isFirst && isTransient(err):
+		case ctx.Err() != nil, isFirst && w.isTransient(err):
 		case isFirst:
 			w.fail(err)
 		default:
@@ -371,7 +373,7 @@ func (w *shardWorker) reportState(lease *Lease) {
 }
 
 func (w *shardWorker) runShard(ctx context.Context, lease *Lease) {
-	ctx = withLeases(context.WithoutCancel(ctx), lease)
+	ctx = workContext(context.WithoutCancel(ctx), lease)
 	context.AfterFunc(ctx, func() {
 		w.post(func() { w.reportState(lease) })
 		<-lease.Lost()

@@ -23,7 +23,7 @@ type Stats struct {
 	// The counters below only grow.
 
 	Grants uint64 // the leases that the application has received
-	Losses uint64 // those that were lost, or whose Do has stopped at a notice; Release, Abandon and Close are no loss
+	Losses uint64 // those that were lost, or whose Do has stopped at a notice; Release and Abandon are no loss
 	// FailedRenewals counts the renewals that got an error, or no response in time: one for each lease and attempt.
 	FailedRenewals uint64
 	WaitTime       time.Duration // the total duration of the acquires that have ended, with any result

@@ -7,7 +7,7 @@ import (
 )
 
 // A Store is a client of the Leasehold store: a key-value store that refuses stale fencing tokens. Each key belongs to
-// a resource. A holder reads and writes through [Store.Fenced]. [Store.Get] and [Store.List] are for clients without a
+// a resource. A holder reads and writes through [Store.Fenced]. [Store.Get] and [Store.List] need no
 // lease. It is safe for concurrent use.
 type Store struct {
 	config Config
@@ -38,33 +38,61 @@ func NewStore(config Config) (*Store, error) {
 
 // Close ends the connections, and makes all calls fail with [ErrClosed]. It always returns nil.
 func (s *Store) Close() error {
-	s.stores.stop()
+	s.stores.close()
+	s.config.logs.flush()
 	return nil
 }
 
-// Get reads a key without a lease. A missing key is not an error: its [Entry.Version] is 0. If a write depends on
-// the value, use [FencedStore.Get], because an earlier holder can still change the value after this read.
+// Get reads a key. A missing key is not an error: its [Entry.Version] is 0.
+//
+// If this process holds the resource, through any [Client] or through "leasehold lock", the read is fenced like
+// [FencedStore.Get]. If the store refuses that token, Get reads without it, and the lease is not affected. Without a
+// token, an earlier holder can still change the value after the read.
 func (s *Store) Get(ctx context.Context, resource, key string) (Entry, error) {
-	return s.get(ctx, storeRequest{Resource: resource}, key)
+	deadline := s.deadline()
+	return readPlain(s, resource, func(request storeRequest) (Entry, error) { return s.get(ctx, deadline, request, key) })
 }
 
-// List reads the keys of a resource that start with prefix, in byte order, without a lease. It reads up to 1,000 keys
-// or 3 MiB at a time, so a longer list is not a snapshot. If a write depends on the result, use [FencedStore.List].
+// List reads the keys of a resource that start with prefix, in byte order. It is fenced like [Store.Get]. It reads up to
+// 1,000 keys or 3 MiB at a time, so a longer list is not a snapshot.
 func (s *Store) List(ctx context.Context, resource, prefix string) ([]Entry, error) {
-	return s.list(ctx, storeRequest{Resource: resource}, prefix)
+	deadline := s.deadline()
+	return readPlain(s, resource, func(request storeRequest) ([]Entry, error) { return s.list(ctx, deadline, request, prefix) })
 }
 
-func (s *Store) get(ctx context.Context, request storeRequest, key string) (Entry, error) {
+// readPlain reads with each grant that this process has for the resource, until the store accepts one. If the store
+// refuses all, it reads without a token.
+func readPlain[T any](s *Store, resource string, read func(storeRequest) (T, error)) (T, error) {
+	grants := processLeases.grants(resource)
+	if len(grants) == 0 && s.config.getenv("LEASEHOLD_TOKEN") != "" {
+		if grant, err := GrantFromEnv(); err == nil && grant.FencedAs == resource {
+			grants = append(grants, grant)
+		}
+	}
+	for _, grant := range grants {
+		result, err := read(grant.request())
+		// The error of an interrupted call is not an *Error.
+		if failure, isOwn := err.(*Error); !isOwn || failure.isFault() {
+			return result, err
+		}
+	}
+	return read(storeRequest{Resource: resource})
+}
+
+// deadline returns the deadline of a call that begins now.
+func (s *Store) deadline() time.Time { return time.Now().Add(s.config.Timeout) }
+
+func (s *Store) get(ctx context.Context, deadline time.Time, request storeRequest, key string) (Entry, error) {
 	request.Key = key
-	response, err := s.send(ctx, &call{method: "Get"}, request)
+	response, err := s.send(ctx, &call{method: "Get", deadline: deadline}, request)
 	return Entry(response.Entry), err
 }
 
-func (s *Store) list(ctx context.Context, request storeRequest, prefix string) ([]Entry, error) {
+func (s *Store) list(ctx context.Context, deadline time.Time, request storeRequest, prefix string) ([]Entry, error) {
 	request.Prefix, request.PageSize = prefix, pageSize
 	var entries []Entry
 	for {
-		page, err := s.send(ctx, &call{method: "List"}, request)
+		page, err := s.send(ctx, &call{method: "List", deadline: deadline}, request)
 		if err != nil {
 			return nil, err
 		}
@@ -77,7 +105,30 @@ func (s *Store) list(ctx context.Context, request storeRequest, prefix string) (
 	}
 }
 
-// send fills in the ids, and the deadline if the call has none. Then it runs the call.
+// awaitTurn locks turn for a write. No write is sent in the last tenth of its time, because a timeout would make its
+// outcome unknown.
+func (s *Store) awaitTurn(ctx context.Context, turn chan<- struct{}, write *call) error {
+	select {
+	case turn <- struct{}{}:
+		return nil
+	default:
+	}
+	select {
+	case turn <- struct{}{}:
+		return nil
+	case <-ctx.Done():
+		return interrupted(ctx, nil)
+	case <-time.After(s.timeToSend(write)):
+		return newError("UNREACHABLE", "the write was not sent, because earlier writes with its token have not ended within %v",
+			s.config.Timeout)
+	}
+}
+
+func (s *Store) timeToSend(write *call) time.Duration {
+	return time.Until(write.deadline) - s.config.Timeout/10
+}
+
+// send fills in the ids, and runs the call.
 func (s *Store) send(ctx context.Context, call *call, request storeRequest) (storeResponse, error) {
 	if err := cmp.Or(
 		checkText("the resource", request.Resource), checkText("the key", request.Key),
@@ -88,9 +139,6 @@ func (s *Store) send(ctx context.Context, call *call, request storeRequest) (sto
 	ctx, unbind := bind(ctx, s.stores.ctx)
 	defer unbind()
 	request.ClusterID = cmp.Or(request.ClusterID, s.config.ClusterID)
-	if call.deadline.IsZero() {
-		call.deadline = time.Now().Add(s.config.Timeout)
-	}
 	call.request = func() any {
 		request.DatabaseID = s.stores.currentID()
 		return request

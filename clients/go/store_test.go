@@ -185,6 +185,21 @@ func TestGrantFromEnvWritesToAStoreWithTLS(t *testing.T) {
 	}
 }
 
+func TestAPlainReadUsesTheGrantOfTheEnvironment(t *testing.T) {
+	client, store, resource := connect(t, leasehold.Config{}), openStore(t), newResource(t)
+	old := acquire(t, client, resource, leasehold.Options{})
+	late, err := store.FencedBy(old.Grant())
+	must(t, errors.Join(err, errorOf(late.Put(t.Context(), "a", nil)), old.Release(t.Context())))
+	for line := range strings.SplitSeq(command(t, "lock", resource, "--", "env"), "\n") {
+		if name, value, _ := strings.Cut(line, "="); strings.HasPrefix(name, "LEASEHOLD_") {
+			t.Setenv(name, value)
+		}
+	}
+	must(t, errorOf(late.Put(t.Context(), "a", nil)))
+	must(t, errorOf(store.List(t.Context(), resource, "")))
+	matches(t, errorOf(late.Put(t.Context(), "a", nil)), leasehold.ErrStaleToken)
+}
+
 func TestOnceRecordsOnlySuccessfulRunsEvenIfTheLeaseHasEnded(t *testing.T) {
 	client, resource := begin(t)
 	store := openStore(t)

@@ -18,6 +18,7 @@ import (
 	"time"
 
 	leasehold "example.com/leasehold/clients/go"
+	"example.com/leasehold/clients/go/internal/hooks"
 )
 
 // testTimeout limits every wait for a state. It is long, because the machine may be busy.
@@ -58,7 +59,10 @@ func connect(t *testing.T, config leasehold.Config) *leasehold.Client {
 	config.Timeout = cmp.Or(config.Timeout, testTimeout)
 	client, err := leasehold.New(config)
 	must(t, err)
-	t.Cleanup(func() { must(t, client.Close()) })
+	t.Cleanup(func() {
+		defer hooks.Discard(client)
+		must(t, client.Close())
+	})
 	return client
 }
 

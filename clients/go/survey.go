@@ -2,9 +2,16 @@ package leasehold
 
 import (
 	"cmp"
+	"context"
 	"net"
 	"slices"
 	"time"
+)
+
+const (
+	// A survey starts another DNS lookup if the last one has hung for this long, because the name may have moved.
+	lookupHedge   = 2 * time.Second
+	lookupTimeout = 30 * time.Second
 )
 
 // surveyAll starts a survey in the background. The caller holds c.mu.
@@ -19,32 +26,36 @@ func (c *cluster) surveyAll() {
 func (c *cluster) survey(name *name) {
 	for _, n := range name.nodes {
 		c.unanswered++
-		go c.ask(name, n)
+		c.spawn(func() { c.ask(name, n) })
 	}
-	if !name.isLookingUp {
-		name.isLookingUp = true
+	if began := time.Now(); name.lookups == 0 || began.Sub(name.lookupAt) >= lookupHedge {
+		name.lookups, name.lookupAt = name.lookups+1, began
 		c.unanswered++
-		go c.lookUp(name)
+		c.spawn(func() { c.lookUp(name, began) })
 	}
 }
 
 // lookUp resolves a name, and queries any new nodes. On failure, it keeps the old nodes.
-func (c *cluster) lookUp(name *name) {
+func (c *cluster) lookUp(name *name, began time.Time) {
 	host, port, _ := net.SplitHostPort(name.address) // isAddress has validated the address.
-	ips, err := net.DefaultResolver.LookupHost(c.ctx, host)
+	ctx, cancel := context.WithTimeout(c.ctx, lookupTimeout)
+	defer cancel()
+	ips, err := net.DefaultResolver.LookupHost(ctx, host)
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	defer c.update()
 	c.unanswered--
-	name.isLookingUp = false
+	if name.lookups--; began.Before(name.resolvedAt) {
+		return
+	}
 	if err != nil || len(ips) == 0 {
 		name.failure = newError("UNREACHABLE", "%s has no IP address: %v", host, err)
 		return
 	}
 	slices.Sort(ips) // Name servers rotate their responses, but retries need a stable order.
 	old := name.nodes
-	name.nodes = nil
+	name.nodes, name.resolvedAt = nil, began
 	for _, ip := range ips[:min(len(ips), addressesMax)] {
 		n := &node{cluster: c, name: name.address, address: net.JoinHostPort(ip, port)}
 		if at := slices.IndexFunc(old, func(other *node) bool { return other.address == n.address }); at >= 0 {
@@ -52,7 +63,7 @@ func (c *cluster) lookUp(name *name) {
 		} else {
 			n.status = status{isSilent: true, failure: newError("UNREACHABLE", "%s does not respond", n)}
 			c.unanswered++
-			go c.ask(name, n)
+			c.spawn(func() { c.ask(name, n) })
 		}
 		name.nodes = append(name.nodes, n)
 	}
@@ -113,13 +124,6 @@ func (n *node) isHealthy() bool {
 	return n.status.failure == nil && !n.isOverdue()
 }
 
-// isSilent reports whether the latest Status call to the node has failed slowly, or a later one is overdue.
-func (n *node) isSilent() bool {
-	n.cluster.mu.Lock()
-	defer n.cluster.mu.Unlock()
-	return n.status.isSilent || n.isOverdue()
-}
-
 // isOverdue reports whether a Status call still lacks its response after surveyGapMin. The caller holds cluster.mu.
 func (n *node) isOverdue() bool {
 	return !n.askedAt.IsZero() && time.Since(n.askedAt) >= surveyGapMin
@@ -128,12 +132,12 @@ func (n *node) isOverdue() bool {
 // status makes one Status call. For a store, ClusterID is the id of its database.
 func (c *cluster) status(l *link) (answer statusResponse, failure *Error) {
 	if c.service == leaseService {
-		failure = l.post(c.ctx, statusMethod, "", connectTimeout, struct{}{}, &answer)
+		failure = l.post(c.ctx, statusMethod, "", connectTimeout, 0, struct{}{}, &answer)
 		return answer, failure
 	}
 	request := map[string]bool{"onlyDatabaseId": true}
 	var store struct{ DatabaseID string }
-	failure = l.post(c.ctx, c.service.path+"Status", "", connectTimeout, request, &store)
+	failure = l.post(c.ctx, c.service.path+"Status", "", connectTimeout, 0, request, &store)
 	return statusResponse{ClusterID: cmp.Or(store.DatabaseID, "0")}, failure
 }
 

@@ -5,7 +5,6 @@ import (
 	"strconv"
 	"sync"
 	"sync/atomic"
-	"time"
 )
 
 // unnumberedWrites sends the writes of one handle that have no sequence number.
@@ -20,9 +19,8 @@ type unnumberedWrites struct {
 // A writeQueue admits one write of a token at a time, because concurrent ones would refuse each other.
 type writeQueue struct {
 	writes   int           // protected by writeQueues.mu
-	turn     chan struct{} // a lock, which protects the fields below
+	turn     chan struct{} // a lock, which protects revision
 	revision uint64
-	failedAt time.Time // when the last fault has ended a write
 }
 
 type queueName struct {
@@ -62,43 +60,27 @@ func (u *unnumberedWrites) observe(revision uint64) {
 
 // send waits for its turn, and then runs the call again after each CONCURRENT_WRITE, until the timeout has passed.
 func (u *unnumberedWrites) send(ctx context.Context, s *Store, write *call, request storeRequest) (storeResponse, error) {
-	began := time.Now()
 	queue, leave := s.queues.join(queueName{request.Resource, request.Token})
 	defer leave()
-	select {
-	case queue.turn <- struct{}{}:
-		u.observe(queue.revision)
-		defer func() {
-			queue.revision = u.revision.Load()
-			<-queue.turn
-		}()
-	case <-ctx.Done():
-		return storeResponse{}, interrupted(ctx, nil)
+	if err := s.awaitTurn(ctx, queue.turn, write); err != nil {
+		return storeResponse{}, err
 	}
-	// The wait for the turn counts only in an outage, so that a long queue is no error.
-	if !queue.failedAt.After(began) {
-		began = time.Now()
-	}
-	write.deadline = began.Add(s.config.Timeout)
-	// No write is sent in the last tenth, because a timeout would make its outcome unknown.
-	hasTime := func() bool { return time.Until(write.deadline) > s.config.Timeout/10 }
-	if !hasTime() {
-		return storeResponse{}, newError("UNREACHABLE", "the write was not sent, because an earlier one got no definite answer")
-	}
+	u.observe(queue.revision)
+	defer func() {
+		queue.revision = u.revision.Load()
+		<-queue.turn
+	}()
 	for {
 		request.UnchangedSince = strconv.FormatUint(u.revision.Load(), 10)
 		response, err := s.send(ctx, write, request)
 		u.observe(response.Revision)
 		// The error of an interrupted call is not an *Error.
 		failure, isOwn := err.(*Error)
-		if isOwn && failure.isFault() {
-			queue.failedAt = time.Now()
-		}
 		if !isOwn || failure.Reason != "CONCURRENT_WRITE" {
 			return response, err
 		}
 		revision, unreadable := strconv.ParseUint(failure.Metadata["revision"], 10, 64)
-		if unreadable != nil || !hasTime() || write.mayRetry != nil && !write.mayRetry() {
+		if unreadable != nil || s.timeToSend(write) <= 0 || write.mayRetry != nil && !write.mayRetry() {
 			return response, err
 		}
 		u.observe(revision)

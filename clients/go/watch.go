@@ -32,13 +32,15 @@ func (w *watcher) run(ctx context.Context) {
 		case ctx.Err() != nil:
 			return
 		// A bad certificate is a wrong setting at first. Later it is an outage, for example during a rotation.
-		case !fault.Is(ErrUnavailable) && (fault.Reason != "BAD_CERTIFICATE" || w.last == nil):
+		case !w.client.cluster.isOutage(fault) && (fault.Reason != "BAD_CERTIFICATE" || w.last == nil):
 			w.report(observation{err: fault})
 			return
 		case !time.Now().Before(w.deadline):
 			failure := newError(fault.Reason, "the observer cannot follow %s: %s", w.resource, fault.Message)
 			failure.Metadata, failure.isTransient = fault.Metadata, true
-			w.report(observation{err: failure})
+			if w.report(observation{err: failure}); fault.isConflict() {
+				w.client.cluster.warn(failure)
+			}
 			w.restartTimeout()
 		case time.Since(began) > time.Second:
 			faults = 1
@@ -167,6 +169,9 @@ func (l *link) stream(
 		message, failure := l.readEnvelope(body)
 		if failure != nil {
 			return failure
+		}
+		if l.node.cluster.currentID() != clusterID {
+			return newError("UNREACHABLE", "%s belongs to the cluster that the client has left", l.node)
 		}
 		receive(message)
 		timeout = watchSilenceMax

@@ -124,7 +124,8 @@ type cancelRequest struct {
 }
 
 type cancelResponse struct {
-	WasLive bool `json:"wasLive"`
+	WasLive       bool   `json:"wasLive"`
+	ReleasedToken uint64 `json:"releasedToken,string"`
 }
 
 type setNoteRequest struct {
@@ -148,6 +149,7 @@ type resourceState struct {
 	OtherLeases              []wireLease
 	HolderCount, QueueLength int `json:",string"`
 	LockDelayEndsIn          duration
+	LockDelays               []wireLease // only with the token and the holder
 }
 
 type listRequest struct {

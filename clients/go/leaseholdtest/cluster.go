@@ -18,6 +18,7 @@ import (
 	"testing"
 
 	leasehold "example.com/leasehold/clients/go"
+	"example.com/leasehold/clients/go/internal/hooks"
 )
 
 // A Cluster is one node and one store, which end with their test.
@@ -123,10 +124,7 @@ func (c *Cluster) newClient(config leasehold.Config) *leasehold.Client {
 	c.t.Helper()
 	client, err := leasehold.New(config)
 	c.must(err)
-	c.t.Cleanup(func() {
-		c.Reconnect() // Close would otherwise wait for its timeout.
-		c.must(client.Close())
-	})
+	c.t.Cleanup(func() { hooks.Discard(client) }) // Close would keep renewing the leases that the test still holds.
 	return client
 }
 

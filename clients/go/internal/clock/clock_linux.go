@@ -1,6 +1,8 @@
 package clock
 
 import (
+	"cmp"
+	"os"
 	"syscall"
 	"time"
 	"unsafe"
@@ -13,15 +15,18 @@ const (
 )
 
 // read takes BOOTTIME last, so that a suspension between two of the reads is counted.
-func read() Reading {
-	return Reading{raw: get(monotonicRaw), monotonic: time.Since(start), boot: get(bootTime)}
+func read() (Sample, error) {
+	raw, rawErr := get(monotonicRaw)
+	monotonic := time.Since(start)
+	boot, bootErr := get(bootTime)
+	return Sample{Monotonic: monotonic, Raw: raw, Boot: boot}, cmp.Or(rawErr, bootErr)
 }
 
-func get(id uintptr) time.Duration {
+// get can fail in a sandbox that filters system calls.
+func get(id uintptr) (time.Duration, error) {
 	var value syscall.Timespec
 	if _, _, err := syscall.RawSyscall(syscall.SYS_CLOCK_GETTIME, id, uintptr(unsafe.Pointer(&value)), 0); err != 0 {
-		// Every kernel that Go supports has these clocks.
-		panic("leasehold: the validity of a lease is unknown, because clock_gettime fails: " + err.Error())
+		return 0, os.NewSyscallError("clock_gettime", err)
 	}
-	return time.Duration(value.Nano())
+	return time.Duration(value.Nano()), nil
 }

@@ -2,4 +2,4 @@
 
 package clock
 
-func read() Reading { return readPortable() }
+func read() (Sample, error) { return readPortable(), nil }

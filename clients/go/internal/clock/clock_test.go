@@ -6,25 +6,25 @@ import (
 )
 
 func TestElapsedTimeUsesTheFasterClockAndIncludesSuspend(t *testing.T) {
-	for later, want := range map[Reading]time.Duration{
-		{monotonic: 108, raw: 100, boot: 108}: 108,
-		{monotonic: 92, raw: 100, boot: 92}:   100,
-		{monotonic: 92, raw: 100, boot: 592}:  600,
-		{monotonic: 100, raw: 100, boot: -50}: 100,
-		{monotonic: -1, raw: -1, boot: -1}:    0,
+	for later, want := range map[Sample]time.Duration{
+		{Monotonic: 108, Raw: 100, Boot: 108}: 108,
+		{Monotonic: 92, Raw: 100, Boot: 92}:   100,
+		{Monotonic: 92, Raw: 100, Boot: 592}:  600,
+		{Monotonic: 100, Raw: 100, Boot: -50}: 100,
+		{Monotonic: -1, Raw: -1, Boot: -1}:    0,
 	} {
-		if got := later.Since(Reading{}); got != want {
+		if got := later.since(Sample{}); got != want {
 			t.Errorf("%+v: %d, want %d", later, got, want)
 		}
 	}
 }
 
 func TestEverySystemClockAdvances(t *testing.T) {
-	for _, read := range []func() Reading{Now, readPortable} {
+	for _, read := range []func() Sample{func() Sample { return Now().system }, readPortable} {
 		earlier := read()
 		time.Sleep(20 * time.Millisecond)
 		now := read()
-		if now.monotonic <= earlier.monotonic || now.raw <= earlier.raw || now.boot <= earlier.boot {
+		if now.Monotonic <= earlier.Monotonic || now.Raw <= earlier.Raw || now.Boot <= earlier.Boot {
 			t.Errorf("%+v is not after %+v", now, earlier)
 		}
 	}

@@ -13,11 +13,12 @@ var (
 )
 
 // read uses the performance counter, which includes standby and hibernation. Go's monotonic clock also includes them,
-// but it advances in steps of up to 16 ms, which is more than the safety margin of a short lease.
-func read() Reading {
+// but it advances in steps of up to 16 ms, which is more than the safety margin of a short lease. No time service
+// adjusts the counter.
+func read() (Sample, error) {
 	ticks := query(counter)
 	now := time.Duration(ticks/frequency*1e9 + ticks%frequency*1e9/frequency)
-	return Reading{monotonic: now, raw: now, boot: now}
+	return Sample{Monotonic: now, Raw: now, Boot: now}, nil
 }
 
 func query(function *syscall.LazyProc) (value int64) {
