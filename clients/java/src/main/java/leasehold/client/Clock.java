@@ -19,7 +19,7 @@ final class Clock {
 
   /** Null on Windows, where {@link System#nanoTime} includes suspensions. */
   private static final Suspensions SUSPENSIONS =
-      System.getProperty("os.name").startsWith("Windows") ? null : new Suspensions();
+      System.getProperty("os.name").startsWith("Windows") ? null : Suspensions.ofThisMachine();
 
   private static final long ORIGIN = System.nanoTime();
 

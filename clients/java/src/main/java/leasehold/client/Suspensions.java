@@ -3,6 +3,8 @@ package leasehold.client;
 import static java.lang.Math.max;
 import static leasehold.client.BootClock.UNKNOWN;
 
+import java.util.function.LongSupplier;
+
 /**
  * Measures how long the machine was suspended. It is not thread-safe.
  *
@@ -12,8 +14,10 @@ import static leasehold.client.BootClock.UNKNOWN;
  * readable, a jump forward counts as a suspension, because that error only ends a lease early.
  */
 final class Suspensions {
-  private final BootClock boot = new BootClock();
-  private long wallLead = System.currentTimeMillis() * Clock.MILLISECOND - System.nanoTime();
+  private final LongSupplier wallClock;
+  private final LongSupplier uptimeClock;
+  private final LongSupplier threadStartClock;
+  private long wallLead;
 
   // The leads of the two readings of the boot clock, without the confirmed suspensions.
   private long uptimeOrigin = UNKNOWN;
@@ -22,9 +26,20 @@ final class Suspensions {
   private long confirmed;
   private long assumed;
 
-  Suspensions() {
+  /** The clocks return nanoseconds. The last two are those of {@link BootClock}. */
+  Suspensions(LongSupplier wallClock, LongSupplier uptimeClock, LongSupplier threadStartClock) {
+    this.wallClock = wallClock;
+    this.uptimeClock = uptimeClock;
+    this.threadStartClock = threadStartClock;
+    wallLead = wallClock.getAsLong() - System.nanoTime();
     followThreadStart();
     followUptime();
+  }
+
+  static Suspensions ofThisMachine() {
+    var boot = new BootClock();
+    LongSupplier wall = () -> System.currentTimeMillis() * Clock.MILLISECOND;
+    return new Suspensions(wall, boot::readUptime, boot::readThreadStart);
   }
 
   /** Returns the sum of all suspensions. It never decreases. */
@@ -40,7 +55,7 @@ final class Suspensions {
   /** The two monotonic readings keep a pause of this thread from looking like a jump. */
   private long readWallJump() {
     long before = System.nanoTime();
-    long wall = System.currentTimeMillis() * Clock.MILLISECOND;
+    long wall = wallClock.getAsLong();
     long ahead = wall - System.nanoTime() - wallLead;
     long behind = wallLead - (wall - before);
     long jump = ahead > Clock.RESOLUTION ? ahead : behind > Clock.RESOLUTION ? -behind : 0;
@@ -51,7 +66,7 @@ final class Suspensions {
   /** Returns whether this reading continues the previous one. */
   private boolean followUptime() {
     long before = System.nanoTime();
-    long uptime = boot.readUptime();
+    long uptime = uptimeClock.getAsLong();
     long lead = uptime - System.nanoTime();
     if (uptime == UNKNOWN) {
       uptimeOrigin = UNKNOWN; // The file may come back with another origin.
@@ -68,7 +83,7 @@ final class Suspensions {
   /** Like {@link #followUptime}. It may overestimate by the time that a thread needs to start. */
   private boolean followThreadStart() {
     long before = System.nanoTime();
-    long start = boot.readThreadStart();
+    long start = threadStartClock.getAsLong();
     if (start == UNKNOWN) {
       return false;
     } else if (threadOrigin == UNKNOWN) {

@@ -14,6 +14,7 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.io.IOException;
 import java.time.Duration;
+import java.util.Arrays;
 import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CancellationException;
@@ -121,6 +122,75 @@ class LeaseTest {
     Lease lease = client.request("c").acquire();
     cluster.takeOver("c");
     assertThrows(LeaseLostException.class, lease::close);
+  }
+
+  @Test
+  void closingASetReportsALossAfterAnotherMemberWasReleased(TestCluster cluster, Leasehold client)
+      throws Exception {
+    LeaseSet set = client.request(List.of("a", "b")).ttl(TTL).acquireAll();
+    set.get("a").release();
+    cluster.takeOver("b");
+    await(() -> set.get("b").remaining().isZero());
+    assertFails(LeaseLostException.class, "the lease on b", set::close);
+  }
+
+  @Test
+  void workCanCloseItsOwnClientAndKeepsTheResourceUntilItEnds(
+      TestCluster cluster, Leasehold other) {
+    var client = new Leasehold(cluster.config());
+    Work<RuntimeException> work =
+        lease -> {
+          client.close();
+          assertTrue(lease.shouldStop() && Thread.interrupted());
+          lease.check();
+          assertEquals(Optional.empty(), other.request("a").tryAcquire());
+        };
+    assertFails(LeaseLostException.class, "closed", () -> client.request("a").run(work));
+    assertTrue(other.request("a").tryAcquire().isPresent());
+  }
+
+  @Test
+  void aListenerInheritsNothingFromTheFirstCaller(Leasehold client) throws Exception {
+    var user = new InheritableThreadLocal<String>();
+    var seen = new CompletableFuture<List<Object>>();
+    var caller =
+        new Thread(
+            new ThreadGroup("requests"),
+            () -> {
+              user.set("alice");
+              Lease lease = client.request("a").maxHold(Duration.ofMillis(1)).acquire();
+              lease.onNotice(
+                  () -> {
+                    Thread own = Thread.currentThread();
+                    seen.complete(
+                        List.of(
+                            "" + user.get(),
+                            own.getContextClassLoader(),
+                            own.getThreadGroup().getName()));
+                  });
+            });
+    caller.setContextClassLoader(ClassLoader.getPlatformClassLoader());
+    caller.start();
+    assertEquals(List.of("null", Lease.class.getClassLoader(), "system"), seen.get());
+  }
+
+  @Test
+  void anInterruptEndsTheWaitForAnOwnCancel(TestCluster cluster) throws Exception {
+    try (var proxy = new Proxy(cluster.environment().get("LEASEHOLD_ENDPOINTS"));
+        var client = new Leasehold(cluster.config().endpoints(proxy.address()).timeout(HOUR))) {
+      Lease first = client.request("a").acquire();
+      proxy.drops = request -> request.contains("workStopped");
+      first.claim.end(Claim.Ending.RELEASE);
+      var acquire =
+          new FutureTask<>(
+              () -> assertThrows(CancellationException.class, client.request("a")::acquire));
+      var thread = new Thread(acquire);
+      thread.start();
+      await(() -> Arrays.toString(thread.getStackTrace()).contains("Canceller.awaitAll"));
+      thread.interrupt();
+      acquire.get();
+      proxy.drops = request -> false;
+    }
   }
 
   @Test

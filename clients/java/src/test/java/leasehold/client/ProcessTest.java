@@ -6,6 +6,7 @@ import static leasehold.client.Support.assertFails;
 import static leasehold.client.Support.await;
 import static leasehold.client.Support.awaitRenewal;
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.io.IOException;
@@ -14,9 +15,11 @@ import java.nio.file.Path;
 import java.nio.file.StandardOpenOption;
 import java.time.Duration;
 import java.util.List;
+import java.util.Set;
 import java.util.concurrent.ForkJoinPool;
 import java.util.concurrent.Semaphore;
 import java.util.logging.Logger;
+import java.util.stream.Collectors;
 import java.util.stream.IntStream;
 import leasehold.client.testing.LeaseholdExtension;
 import leasehold.client.testing.TestCluster;
@@ -64,7 +67,8 @@ class ProcessTest {
   }
 
   @Test
-  void manyLeasesAreRenewedWithoutAThreadForEach(Leasehold client) throws Exception {
+  void manyLeasesAreRenewedWithoutAThreadForEach(TestCluster cluster) throws Exception {
+    var client = new Leasehold(cluster.config().timeout(Duration.ofMinutes(1)));
     int before = Thread.getAllStackTraces().size();
     List<String> names = IntStream.range(0, 1_500).mapToObj(number -> "many/" + number).toList();
     LeaseSet set = client.request(names).ttl(Duration.ofSeconds(15)).acquireAll();
@@ -73,6 +77,68 @@ class ProcessTest {
     assertEquals(names.size(), client.stats().held());
     assertEquals(names.size(), client.list("many/").size());
     assertTrue(Thread.getAllStackTraces().size() - before < 100);
+    set.release();
+    client.close();
+  }
+
+  @Test
+  void aLoggerThatThrowsAndAListenerThatThrowsSilenceNoNotice(Leasehold client) {
+    Logger logger = Logger.getLogger("leasehold.client");
+    var failures = new Semaphore(0);
+    logger.setFilter(
+        line -> {
+          failures.release();
+          throw new IllegalStateException("a broken logger");
+        });
+    try {
+      for (String resource : List.of("a", "b")) {
+        Lease lease = client.request(resource).maxHold(Duration.ofMillis(1)).acquire();
+        var notice = new Semaphore(0);
+        lease.onNotice(() -> Long.parseLong("a broken listener"));
+        lease.onNotice(notice::release);
+        notice.acquireUninterruptibly();
+        failures.acquireUninterruptibly(2);
+      }
+    } finally {
+      logger.setFilter(null);
+    }
+  }
+
+  @Test
+  void theThreadsOfAClosedClientEndWithItsLastLease(TestCluster cluster) {
+    Set<Thread> before = ownThreads();
+    var client = new Leasehold(cluster.config());
+    var store = new Store(cluster.config());
+    Lease lease = client.request("a").acquire();
+    store.fenced(lease).put("status", "running");
+    client.close();
+    store.close();
+    assertTrue(lease.shouldStop());
+    assertFalse(before.containsAll(ownThreads()));
+
+    store.fenced(lease).put("status", "saved");
+    assertFails(LeaseholdException.class, "closed", () -> store.get("a", "status"));
+    lease.release();
+    assertTrue(before.containsAll(ownThreads()), ownThreads().toString());
+    assertEquals("saved", cluster.store().get("a", "status").orElseThrow().text());
+  }
+
+  @Test
+  void theTestKitLeavesNeitherALeaseNorAThread() {
+    Set<Thread> before = ownThreads();
+    Lease lease;
+    try (var cluster = TestCluster.start()) {
+      lease = cluster.client().request("a").acquire();
+      cluster.takeOver("b");
+    }
+    assertEquals(Duration.ZERO, lease.remaining());
+    assertTrue(before.containsAll(ownThreads()), ownThreads().toString());
+  }
+
+  private static Set<Thread> ownThreads() {
+    return Thread.getAllStackTraces().keySet().stream()
+        .filter(thread -> thread.getName().matches("leasehold-(worker|spare|timer|log)"))
+        .collect(Collectors.toSet());
   }
 
   /** A file replaces /proc/uptime in a child process, because a test cannot suspend the machine. */

@@ -6,7 +6,9 @@ import java.io.IOException;
 import java.net.InetAddress;
 import java.net.ServerSocket;
 import java.net.Socket;
+import java.util.List;
 import java.util.concurrent.Callable;
+import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.atomic.AtomicInteger;
@@ -26,6 +28,7 @@ final class Proxy implements AutoCloseable {
 
   private final ServerSocket listener =
       new ServerSocket(0, 100, InetAddress.getByName("127.0.0.1"));
+  private final List<Socket> clients = new CopyOnWriteArrayList<>();
   private final ExecutorService threads = Executors.newCachedThreadPool();
 
   Proxy(String target) throws IOException {
@@ -36,6 +39,7 @@ final class Proxy implements AutoCloseable {
             var server = new Socket("127.0.0.1", Integer.parseInt(target.split(":")[1]));
             int number = accepted.incrementAndGet();
             open.incrementAndGet();
+            clients.add(client);
             threads.submit(() -> passRequests(client, server));
             threads.submit(() -> passResponses(number, server, client));
           }
@@ -45,6 +49,13 @@ final class Proxy implements AutoCloseable {
 
   String address() {
     return "127.0.0.1:" + listener.getLocalPort();
+  }
+
+  /** Returns when the clients' kernels have been told. */
+  void closeConnections() throws IOException {
+    for (Socket client : clients) {
+      client.shutdownOutput();
+    }
   }
 
   @Override

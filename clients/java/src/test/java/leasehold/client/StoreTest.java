@@ -137,6 +137,45 @@ class StoreTest {
     assertThrows(LeaseLostException.class, () -> store.fenced(grant).put("k", X));
   }
 
+  @Test
+  void aPlainReadUnderTheLockCommandShutsOutTheEarlierHolder(
+      TestCluster cluster, Leasehold client, Store store) throws Exception {
+    Lease old = client.request("a").acquire();
+    FencedStore late = store.fenced(old.grant());
+    late.put("k", X);
+    old.release();
+    String java = ProcessHandle.current().info().command().orElseThrow();
+    String classes = System.getProperty("java.class.path");
+    Support.run(
+        cluster.environment(),
+        BINARY,
+        "lock",
+        "a",
+        "--",
+        java,
+        "-cp",
+        classes,
+        Reader.class.getName());
+    assertThrows(LeaseLostException.class, () -> late.put("k", X));
+  }
+
+  @Test
+  void aGrantWithoutAClusterIdUsesTheConfiguredOne(TestCluster cluster, Leasehold client) {
+    String json = client.request("a").acquire().grant().toJson().replace("cluster_id", "unknown");
+    try (var store = new Store(cluster.config().clusterId("other-0123456789abcdef"))) {
+      var error =
+          assertThrows(
+              LeaseholdException.class, () -> store.fenced(Grant.fromJson(json)).put("k", X));
+      assertEquals("WRONG_CLUSTER", error.reason());
+    }
+  }
+
+  static final class Reader {
+    public static void main(String[] arguments) {
+      Store.fromEnv().list("a", "");
+    }
+  }
+
   static final class Child {
     public static void main(String[] arguments) {
       Store.fromEnv().fenced(Grant.fromEnv()).put("k", "v");

@@ -1,14 +1,24 @@
 package leasehold.client;
 
+import static java.nio.charset.StandardCharsets.UTF_8;
 import static java.util.Collections.nCopies;
 import static leasehold.client.Support.TTL;
 import static leasehold.client.Support.assertFails;
 import static leasehold.client.Support.await;
 import static leasehold.client.Support.awaitRenewal;
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import java.io.ByteArrayOutputStream;
+import java.io.EOFException;
+import java.io.IOException;
+import java.net.InetAddress;
+import java.net.ProtocolException;
+import java.net.ServerSocket;
+import java.net.Socket;
 import java.time.Duration;
+import java.util.List;
 import java.util.concurrent.atomic.AtomicInteger;
 import leasehold.client.testing.LeaseholdExtension;
 import leasehold.client.testing.TestCluster;
@@ -49,6 +59,57 @@ class TransportTest {
       assertFails(UnavailableException.class, "no response from", () -> client.get("a"));
       assertTrue(cut.get() > 0);
       await(() -> proxy.open.get() == 0);
+    }
+  }
+
+  @Test
+  void aWriteDoesNotUseAConnectionThatTheServerHasClosed(TestCluster cluster, Leasehold client)
+      throws Exception {
+    try (var relay = new Proxy(cluster.environment().get("LEASEHOLD_STORE"));
+        var store = new Store(cluster.config().stores(relay.address()))) {
+      // A write under a grant fails if its connection breaks, because it is never retried.
+      FencedStore data = store.fenced(client.request("a").acquire().grant());
+      data.put("k", "first");
+      relay.closeConnections();
+      data.put("k", "second");
+      assertTrue(relay.accepted.get() > 1);
+    }
+  }
+
+  /** A load balancer may frame a response in any way that HTTP/1.1 allows. */
+  @Test
+  void aResponseMayBeChunkedOrEndWithItsConnection() throws Exception {
+    String chunked =
+        "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n";
+    assertEquals(
+        "200 hello, world!",
+        exchange(chunked + "3;a=b\r\nhel\r\nA\r\nlo, world!\r\n0\r\nA: b\r\n\r\n"));
+    assertEquals("503 hello", exchange("HTTP/1.0 503\r\n\r\nhello"));
+    assertThrows(EOFException.class, () -> exchange(chunked + "3\r\nhel\r\n"));
+    assertThrows(
+        EOFException.class, () -> exchange("HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhello"));
+    assertThrows(
+        ProtocolException.class, () -> exchange("HTTP/1.1 200 OK\r\nContent-Length: -1\r\n\r\n"));
+    assertThrows(ProtocolException.class, () -> exchange("SSH-2.0\r\n"));
+  }
+
+  private static String exchange(String response) throws IOException {
+    try (var listener = new ServerSocket(0, 1, InetAddress.getLoopbackAddress())) {
+      var address = new Address("localhost", listener.getLocalPort());
+      var connection =
+          new Connection(new Endpoint(address, listener.getInetAddress(), new Threads()), null);
+      connection.connect();
+      connection.open(false);
+      try (Socket server = listener.accept()) {
+        server.getOutputStream().write(response.getBytes(UTF_8));
+        server.shutdownOutput();
+        int status = connection.post("/", List.of(), new byte[0]);
+        var body = new ByteArrayOutputStream();
+        connection.readBody(body::writeBytes);
+        return status + " " + body.toString(UTF_8);
+      } finally {
+        connection.close();
+      }
     }
   }
 

@@ -1,0 +1,26 @@
+import java.io.File;
+import java.lang.ref.WeakReference;
+import org.apache.catalina.Context;
+import org.apache.catalina.startup.Tomcat;
+
+/** Deploys and undeploys the application in "app", and exits once its class loader is collected. */
+public class TomcatHost {
+  public static void main(String[] arguments) throws Exception {
+    var tomcat = new Tomcat();
+    WeakReference<ClassLoader> loader = deployAndUndeploy(tomcat);
+    while (loader.get() != null) {
+      System.gc();
+      Thread.sleep(100);
+    }
+    System.exit(0);
+  }
+
+  private static WeakReference<ClassLoader> deployAndUndeploy(Tomcat tomcat) throws Exception {
+    Context application = tomcat.addContext("/app", new File("app").getAbsolutePath());
+    application.addApplicationListener("WebApplication");
+    tomcat.start();
+    var loader = new WeakReference<>(application.getLoader().getClassLoader());
+    tomcat.getHost().removeChild(application);
+    return loader;
+  }
+}
