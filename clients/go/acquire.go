@@ -292,8 +292,10 @@ func (c *Client) claim(
 	if err := c.cluster.ready(ctx, &acquire, true); err != nil {
 		return nil, err
 	}
+	began := clock.Now()
 	granted, err := run[acquireResponse](ctx, c.cluster, &acquire)
 	claim := newOwnClaim(request.Resource, request.Holder, c.cluster.currentID(), options, ttl)
+	claim.livesUntil = began.Add(min(ttl, waitingTTLMax) / 10 * 9)
 	if err == nil {
 		lease := newLease(c, request, options, granted)
 		claim.token, claim.clusterID = lease.token, lease.clusterID

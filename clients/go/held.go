@@ -11,6 +11,8 @@ import (
 	"slices"
 	"strconv"
 	"time"
+
+	"example.com/leasehold/clients/go/internal/clock"
 )
 
 // The timeout for reading the state of a resource after a refusal.
@@ -78,7 +80,8 @@ func (c *Client) recordCancelEnd(ended *cancellation, result cancelResult) {
 	if !result.wasNotHeld {
 		record.frees++
 	}
-	switch hasSkippedDelay := result.wasLive && ended.request.WorkStopped; {
+	wasInTime := result.wasLive || claim.livesUntil.Remaining(clock.Now()) > 0
+	switch hasSkippedDelay := wasInTime && ended.request.WorkStopped; {
 	case claim.token != 0 && claim.token < record.latest:
 	case !ended.isConfirmed:
 		c.remnants.addUnconfirmed(ended)

@@ -299,6 +299,24 @@ func TestACancelThatWasGivenUpIsRepeatedBeforeAResourceReadsAsHeld(t *testing.T)
 	})
 }
 
+func TestTheLockDelayOfAnotherClientReadsAsHeldAfterALostResponse(t *testing.T) {
+	inFakeTime(t, func(t *testing.T) {
+		var attempts atomic.Int64
+		client := connectTo(t, leasehold.Config{}, func(_ int, method string, _ *http.Request) (*http.Response, error) {
+			switch {
+			case method == "Cancel":
+				return jsonResponse(http.StatusOK, object{}), nil
+			case method != "Acquire":
+				return respond(false)
+			case attempts.Add(1) == 1:
+				return nil, io.ErrUnexpectedEOF
+			}
+			return jsonResponse(http.StatusConflict, object{"reason": "IN_LOCK_DELAY", "metadata": notApplied}), nil
+		})
+		fails(t, errorOf(client.Acquire(t.Context(), "a", leasehold.Options{HoldAtLeast: time.Hour})), "IN_LOCK_DELAY")
+	})
+}
+
 // keepPoll acts as a node that has queued the claim, until the poll's deadline.
 func keepPoll(r *http.Request) (*http.Response, error) {
 	timeout, _ := strconv.Atoi(r.Header.Get("Connect-Timeout-Ms"))

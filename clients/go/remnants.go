@@ -6,6 +6,8 @@ import (
 	"math"
 	"slices"
 	"time"
+
+	"example.com/leasehold/clients/go/internal/clock"
 )
 
 const (
@@ -24,6 +26,8 @@ type ownClaim struct {
 	ttl                                   time.Duration
 	// delay is how long the claim can block the resource after its end, unless the application has asked for that.
 	delay time.Duration
+	// livesUntil is the earliest expiry of a claim that the application never got. Its Cancel skips the delay before then.
+	livesUntil clock.Moment
 }
 
 func newOwnClaim(resource, holder, clusterID string, options Options, ttl time.Duration) ownClaim {
