@@ -6,6 +6,7 @@
 //! Not in this crate: accepting connections, the choice of the node, and retries.
 
 mod dial;
+mod per_process;
 mod reload;
 mod runtime;
 mod stream;
@@ -18,6 +19,7 @@ pub use dial::connector::{
 };
 pub use dial::names::{describe_slow_lookup, no_response_message};
 pub use dial::rejection::TlsRejection;
+pub use per_process::PerProcess;
 pub use reload::{LoadError, Reloadable, redact_if_secret};
 pub use runtime::{Runtime, Tokio};
 pub use stream::ByteStream;

@@ -5,15 +5,16 @@
 //! waits for its blocking pool when it shuts down.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
-use std::{io, process};
 
 use leasehold_types::Address;
-use once_cell::race::OnceBox;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
+
+use crate::per_process::PerProcess;
 
 /// How long a cached result is fresh. After that, a new connection triggers another lookup.
 const CACHE_TTL: Duration = Duration::from_secs(1);
@@ -28,27 +29,7 @@ const NAMES_MAX: usize = 1_024;
 /// Maximum number of addresses per name.
 const ADDRESSES_MAX: usize = 32;
 
-/// The cache of one process. A forked child needs its own, because it inherits no threads: running
-/// lookups would never finish, and a held lock would never be released.
-#[derive(Default)]
-struct Cache {
-    pid: u32,
-    names: Mutex<BTreeMap<String, DnsEntry>>,
-    after_fork: OnceBox<Cache>,
-}
-
-impl Cache {
-    /// Finds or creates the cache without taking a lock.
-    fn of_process(pid: u32) -> &'static Self {
-        static FIRST: OnceBox<Cache> = OnceBox::new();
-        let create = || Box::new(Self { pid, ..Self::default() });
-        let mut cache = FIRST.get_or_init(create);
-        while cache.pid != pid {
-            cache = cache.after_fork.get_or_init(create);
-        }
-        cache
-    }
-}
+static NAMES: PerProcess<Mutex<BTreeMap<String, DnsEntry>>> = PerProcess::new();
 
 /// The cache entry of one host name.
 #[derive(Clone, Debug, Default)]
@@ -68,7 +49,7 @@ struct State {
 
 impl DnsEntry {
     pub(crate) fn for_host(host: &str) -> Self {
-        let mut names = Cache::of_process(process::id()).names.lock();
+        let mut names = NAMES.get().lock();
         if names.len() >= NAMES_MAX && !names.contains_key(host) {
             names.clear();
         }
@@ -193,7 +174,7 @@ pub(crate) async fn addresses(address: Address) -> Vec<Address> {
 
 /// Describes the DNS lookup of this address, with its duration, if it is or was slow.
 pub fn describe_slow_lookup(address: &Address) -> Option<String> {
-    let names = Cache::of_process(process::id()).names.lock();
+    let names = NAMES.get().lock();
     names.get(address.host())?.0.borrow().describe_slowness(address.host())
 }
 
@@ -201,17 +182,4 @@ pub fn describe_slow_lookup(address: &Address) -> Option<String> {
 pub fn no_response_message(address: &Address) -> String {
     let cause = describe_slow_lookup(address).map(|slowness| format!(": {slowness}"));
     format!("{address} did not respond in time{}", cause.unwrap_or_default())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_forked_child_does_not_need_the_cache_lock_of_its_parent() {
-        let (parent, child) = (u32::MAX - 1, u32::MAX);
-        let _held = Cache::of_process(parent).names.lock();
-        assert!(Cache::of_process(parent).names.is_locked());
-        assert!(!Cache::of_process(child).names.is_locked());
-    }
 }
