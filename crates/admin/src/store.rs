@@ -5,7 +5,7 @@ use leasehold_api::pb::admin::v1::{BackupResponse, NodeInfoRequest, NodeInfoResp
 use leasehold_api::pb::store::v1 as pb;
 use leasehold_api::pb::store::v1::store_admin_service_client::StoreAdminServiceClient;
 use leasehold_client::internal::{
-    call_store, check_one_database, next_page, store_with_cluster_id,
+    call_store, check_one_database, next_page, store_with_cluster_id, without_own_tokens,
 };
 use leasehold_client::{Error as RequestError, Listing, StoreClient, StoreStatus};
 use leasehold_net::Channel;
@@ -317,7 +317,7 @@ impl Admin {
         // refuses the reset if either has changed, because it may have accepted a later lease's
         // token. A read of any key returns the mark.
         let StoreStatus { mark_resets, floor, .. } = store.status().await?;
-        let mark = store.get(resource, "mark", None).await?.mark;
+        let mark = without_own_tokens(&store).get(resource, "mark", None).await?.mark;
         // A client cannot ask for a specific slot. So acquire the whole resource exclusively, which
         // keeps all slots empty.
         let whole = resource_of_slot(resource).unwrap_or(resource);

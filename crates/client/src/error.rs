@@ -149,7 +149,7 @@ impl From<tonic::Status> for Error {
     }
 }
 
-/// Details of a wait that timed out, including the state of the resource just afterwards.
+/// Details of a wait that timed out, including the state of the resource at its end.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct WaitOver {
@@ -159,7 +159,7 @@ pub struct WaitOver {
     pub wait: Duration,
     /// The name and token of the oldest holder. `None` without the `inspect` permission.
     pub holder: Option<(Holder, FencingToken)>,
-    /// The remaining lock-delay, if any. `None` without the `inspect` permission.
+    /// The remaining lock-delay, if no client holds the resource.
     pub lock_delay_ends_in: Option<Duration>,
     /// Whether the waiting client holds the resource itself.
     pub is_same_client: bool,
@@ -244,6 +244,9 @@ pub enum LostReason {
     /// The validity ran out after a shard's [`stop_timeout`](crate::ShardsBuilder::stop_timeout).
     #[error("its work has not stopped within stop_timeout")]
     StopTimeout,
+    /// The validity ran out after [`close`](crate::Client::close).
+    #[error("the client was closed")]
+    Closed,
     /// The validity ran out after an operator or a store had revoked the lease.
     #[error("it was revoked")]
     Revoked,
@@ -266,7 +269,7 @@ pub enum LostReason {
     /// The cluster has no lease for this claim.
     #[error("the cluster has no such lease")]
     NotHolder,
-    /// This process released the lease, dropped its guard or closed its client.
+    /// This process released the lease, or dropped its guard.
     #[error("this process released the lease")]
     Released,
 }

@@ -13,6 +13,8 @@ pub use crate::lease::acquire::TTL_DEFAULT;
 pub use crate::lease::claim::WorkReport;
 use crate::lease::client::Client;
 use crate::lease::guard::LeaseGuard;
+use crate::lease::nesting;
+use crate::lease::session::EndRequest;
 pub use crate::lease::validity::{Moment, Validity, valid_until_from_response};
 pub use crate::random::Random;
 pub use crate::recipes::shards::Offer;
@@ -107,6 +109,24 @@ pub fn expected_loss(lease: &LeaseGuard) -> Loss {
 /// stop reason.
 pub fn report_interruption(lease: &LeaseGuard) -> Option<Loss> {
     lease.lease().view.report_interruption()
+}
+
+/// Runs `work` as if it were the work of [`run`](crate::AcquireBuilder::run) under these leases.
+pub fn as_work_of<F: Future>(
+    leases: &[&LeaseGuard],
+    work: F,
+) -> impl Future<Output = F::Output> + use<F> {
+    nesting::as_work_of(leases.iter().map(|it| it.lease().clone()).collect(), work)
+}
+
+/// Ends all leases of a client, although their work may still run. For the end of a test.
+pub fn abandon_all(client: &Client) {
+    client.session().end(EndRequest::AbandonAll);
+}
+
+/// Returns a clone of `store` whose reads without a token are never fenced.
+pub fn without_own_tokens(store: &StoreClient) -> StoreClient {
+    store.without_own_tokens()
 }
 
 /// Like [`Shards::next`], but the shard counts as started only when its offer is accepted.

@@ -110,7 +110,7 @@
 //! [`ClientConfig::cluster_id`] if set, or else the cluster of its endpoints. While an endpoint
 //! belongs to another cluster, new claims fail with
 //! [`Fault::OtherCluster`](types::Fault::OtherCluster), and leases are still renewed. A client
-//! switches to a restored cluster only if it holds no lease, has no configured id, and all its
+//! switches to a restored cluster only if it holds no valid lease, has no configured id, and all its
 //! endpoints belong to the new cluster.
 //!
 //! # Cancellation

@@ -70,6 +70,19 @@ impl Driver {
                 let store = self.store.as_ref().expect("LEASEHOLD_STORE is set");
                 return Ok(json!({"value": increment(&store.fenced(guard())).await?}));
             }
+            "read" => {
+                let store = self.store.as_ref().expect("LEASEHOLD_STORE is set");
+                let read =
+                    store.get(text(&request["resource"]), text(&request["key"]), None).await?;
+                return Ok(
+                    json!({"value": read.entry.as_ref().map(|it| String::from_utf8_lossy(&it.value))}),
+                );
+            }
+            "nest" => {
+                let outer = with_options(self.client.acquire(text(&request["resource"])), request);
+                let inner = outer.clone().wait(Duration::MAX);
+                outer.run(async |_| inner.await.map(drop)).await?;
+            }
             "write" => {
                 let store = self.store.as_ref().expect("LEASEHOLD_STORE is set");
                 let (new, number) =
@@ -268,10 +281,17 @@ fn with_options<T>(mut acquire: AcquireBuilder<T>, request: &Value) -> AcquireBu
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     tracing_subscriber::fmt().with_writer(std::io::stderr).with_ansi(false).init();
     let clock = Arc::<SuspendedClock>::default();
+    let timeout = std::env::var("DRIVER_TIMEOUT").ok().map(|it| it.parse()).transpose()?;
+    let adapt = |config: ClientConfig| {
+        let request_timeout = timeout.map_or(config.request_timeout, Duration::from_millis);
+        ClientConfig { clock: clock.clone(), request_timeout, ..config }
+    };
     let client = ClientConfig::from_env()
-        .and_then(|config| Client::new(ClientConfig { clock: clock.clone(), ..config }))
+        .and_then(|config| Client::new(adapt(config)))
         .inspect_err(|error| eprintln!("{error}"))?;
-    let store = std::env::var_os("LEASEHOLD_STORE").map(|_| StoreClient::from_env()).transpose()?;
+    let store = std::env::var_os("LEASEHOLD_STORE")
+        .map(|_| StoreClient::with_config(adapt(ClientConfig::store_from_env()?)))
+        .transpose()?;
     let driver = Arc::new(Driver { client, clock, store });
     let mut claims = HashMap::<Option<u64>, Arc<Claim>>::new();
     let mut lines = BufReader::new(tokio::io::stdin()).lines();
@@ -287,14 +307,15 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         let (driver, claim) = (Arc::clone(&driver), claim.unwrap_or_default());
         tokio::spawn(async move {
             let mut answer = driver.answer(&request, &claim).await.unwrap_or_else(|error| {
-                let name = if matches!(error, Error::Lost(_)) { "LOST" } else { error.reason() };
+                let name = match error.reason() {
+                    _ if matches!(error, Error::Lost(_)) => "LOST",
+                    "OUTCOME_UNKNOWN" | "UNREACHABLE" | "NO_LEADER" => "UNAVAILABLE",
+                    reason => reason,
+                };
                 json!({"error": name, "message": error.to_string()})
             });
             answer["id"] = request["id"].clone();
             println!("{answer}");
-            if request["op"] == "close" {
-                std::process::exit(0);
-            }
         });
     }
     Ok(())

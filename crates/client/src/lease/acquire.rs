@@ -5,23 +5,26 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use leasehold_types::{
-    Acquire, BadField, Caller, ClaimOptions, ClaimState, HoldTime, Holder, LeaseKind, LeaseTtl,
-    LockDelay, Note, Refusal, RequestId, ResourceName, SlotCount, WaitLimit,
+    Acquire, BadField, Caller, ClaimOptions, HoldTime, Holder, LeaseKind, LeaseTtl, LockDelay,
+    Note, Refusal, RequestId, ResourceName, SlotCount, WaitLimit,
 };
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
-use crate::error::{Error, WaitOver, shutdown_error};
+use crate::error::{Error, WaitOver, outcome_unknown, shutdown_error};
 use crate::lease::claim::WorkReport;
 use crate::lease::claims::ClaimKey;
 use crate::lease::client::Client;
 use crate::lease::guard::LeaseGuard;
+use crate::lease::nesting::is_nested;
 use crate::lease::session::{EndRequest, Request, SessionHandle};
 use crate::transport::identity::Purpose;
 
 /// The default ttl. The cluster's `ttl_max` is used instead if it is lower.
 pub const TTL_DEFAULT: Duration = Duration::from_secs(30);
-/// Time limit for reading the holder after a failed wait. It is short, because it delays an error.
-const HOLDER_TIMEOUT: Duration = Duration::from_secs(1);
+/// A call with several claims ends this long after its deadline, so that a claim's own error comes
+/// first. That error names the cause.
+const OWN_ERROR_MARGIN: Duration = Duration::from_millis(100);
 
 impl Client {
     /// Requests a lease on `resource`. Set ttl and wait on the builder, then `.await` it.
@@ -32,11 +35,13 @@ impl Client {
     /// * [`Error::Refused`] if the resource is not free and no wait is set ([`Refusal::Held`],
     ///   [`Refusal::InLockDelay`]), or the cluster refuses for another reason, such as a full
     ///   quota.
-    /// * [`Error::WaitOver`] if the resource was not granted within the wait limit.
+    /// * [`Error::WaitOver`] if the resource was not granted within the wait limit. The work of
+    ///   [`run`](AcquireBuilder::run) does not wait for its own resource.
     /// * [`Error::Denied`] if the client lacks the `hold` permission, or if its current bearer
     ///   token is not accepted, also during the wait.
     /// * [`Error::Fault`] if no definite response arrives within the wait limit plus the request
-    ///   timeout. The client cancels the claim in the background.
+    ///   timeout. The client cancels the claim in the background. It is also the error if a lost
+    ///   lease or an unused grant of this client blocks the resource.
     /// * [`Error::Closed`] after [`close`](Self::close).
     ///
     /// # Examples
@@ -216,18 +221,28 @@ impl<T> AcquireBuilder<T> {
         waited: Duration,
     ) -> Result<LeaseGuard, Error> {
         let _timer = self.client.monitor().begin_wait();
+        if !self.wait.is_zero() && is_nested(self.client.monitor(), resource) {
+            let refused = match self.claim_within(resource, Duration::ZERO).await {
+                Err(error) if error.is_held() => {
+                    self.wait_over(resource, Duration::ZERO, error).await
+                }
+                answer => return answer,
+            };
+            tracing::warn!("the work of a lease cannot wait for its own resource: {refused}");
+            return Err(refused);
+        }
         if self.wait != Duration::MAX {
             return match self.claim_within(resource, self.wait.saturating_sub(waited)).await {
-                // Boxed, because this future is large and most calls do not need it.
-                Err(Error::Refused(Refusal::WaitOver)) => {
-                    Err(Box::pin(self.wait_over(resource)).await)
+                Err(error) if error.is_held() && !self.wait.is_zero() => {
+                    Err(self.wait_over(resource, self.wait, error).await)
                 }
                 answer => answer,
             };
         }
         loop {
             match self.claim_within(resource, Duration::from_millis(WaitLimit::MAX.as_ms())).await {
-                Err(Error::Refused(Refusal::WaitOver | Refusal::GracePeriod { .. })) => {}
+                Err(Error::Refused(Refusal::GracePeriod { .. })) => {}
+                Err(error) if error.is_held() => {}
                 // The wait limit expired during an outage.
                 Err(error) if error.is_outage() && !self.client.session().requests.is_closed() => {}
                 answer => return answer,
@@ -235,38 +250,53 @@ impl<T> AcquireBuilder<T> {
         }
     }
 
-    /// Builds the error for a wait that timed out. Includes the current holder, on a best-effort
-    /// basis.
-    pub(crate) async fn wait_over(&self, resource: &str) -> Error {
-        let read = self.client.config().runtime.timeout(HOLDER_TIMEOUT, self.client.get(resource));
-        let status = read.await.and_then(Result::ok);
-        Error::WaitOver(Box::new(WaitOver {
-            resource: resource.to_owned(),
-            wait: self.wait,
-            lock_delay_ends_in: status.as_ref().and_then(|status| status.lock_delay_ends_in),
-            holder: status.and_then(|status| status.lease).and_then(|lease| match lease.state {
-                ClaimState::Held { token } => Some((lease.holder, token)),
-                ClaimState::Waiting { .. } => None,
-            }),
-            is_same_client: self.client.holds(resource).await,
-        }))
+    /// Builds the error for a wait, from the refusal of its last try.
+    async fn wait_over(&self, resource: &str, wait: Duration, refusal: Error) -> Error {
+        let (holder, lock_delay_ends_in) = match refusal {
+            Error::Refused(Refusal::Held { by: Some(by), .. }) => {
+                (Some((by.holder, by.token)), None)
+            }
+            Error::Refused(Refusal::InLockDelay { remaining_ms, .. }) => {
+                (None, Some(Duration::from_millis(remaining_ms)))
+            }
+            _ => (None, None),
+        };
+        let (resource, is_same_client) = (resource.to_owned(), self.client.holds(resource).await);
+        Error::WaitOver(
+            WaitOver { resource, wait, holder, lock_delay_ends_in, is_same_client }.into(),
+        )
+    }
+
+    /// Runs the steps of a call that began at `began`, within its wait plus the request timeout.
+    pub(crate) async fn in_time<R>(
+        &self,
+        began: Instant,
+        steps: impl Future<Output = Result<R, Error>>,
+    ) -> Result<R, Error> {
+        let config = self.client.config();
+        let limit = self.wait.checked_add(config.request_timeout + OWN_ERROR_MARGIN);
+        tokio::select! {
+            biased;
+            result = steps => result,
+            () = config.runtime.sleep_until_some(limit.and_then(|it| began.checked_add(it))) => {
+                Err(outcome_unknown("the acquire was not finished within the time limit").into())
+            }
+        }
     }
 
     async fn claim_within(&self, resource: &str, wait: Duration) -> Result<LeaseGuard, Error> {
         let runtime = &self.client.config().runtime;
-        let (began, mut ttl, mut left) = (runtime.now(), self.ttl_or_default(), wait);
-        loop {
-            match self.claim_with(resource, ttl, left).await {
-                Err(Error::Refused(Refusal::TtlTooLong { ttl_max_ms, .. }))
-                    if self.ttl.is_none() && Duration::from_millis(ttl_max_ms) < ttl =>
-                {
-                    ttl = Duration::from_millis(ttl_max_ms);
-                    // Keep at least 1 ms of the wait, because 0 means "do not wait".
-                    let least = wait.min(Duration::from_millis(1));
-                    left = wait.saturating_sub(runtime.now() - began).max(least);
-                }
-                outcome => return outcome,
+        let (began, ttl) = (runtime.now(), self.ttl_or_default());
+        match self.claim_with(resource, ttl, wait).await {
+            Err(Error::Refused(Refusal::TtlTooLong { ttl_max_ms, .. }))
+                if self.ttl.is_none() && Duration::from_millis(ttl_max_ms) < ttl =>
+            {
+                let left = wait.saturating_sub(runtime.now() - began);
+                let again = self.claim_with(resource, Duration::from_millis(ttl_max_ms), left);
+                // Boxed, because this future is large and most calls do not need it.
+                Box::pin(self.in_time(began, again)).await
             }
+            outcome => outcome,
         }
     }
 
@@ -313,6 +343,10 @@ impl<T> AcquireBuilder<T> {
             .map_err(|_| shutdown_error())?;
         let mut pending = PendingClaim { key, session: Some(session) };
         let outcome = answer.await.unwrap_or_else(|_| Err(shutdown_error()));
+        // The claim of a closed client stays pending, so that it is released.
+        if outcome.is_ok() && self.client.is_closed() {
+            return Err(Error::Closed);
+        }
         pending.session = None;
         match outcome {
             Ok(lease) => {

@@ -18,6 +18,7 @@ use crate::error::{Error, outcome_unknown};
 use crate::lease::attempts::{AnsweredAttempt, Attempts};
 use crate::lease::claim::{Claim, ClaimEvent, MessageKind, Settings, Step, WorkReport};
 use crate::lease::message::{Command, PushedGrant, Reply};
+use crate::lease::own_claims::{Presence, Resources};
 use crate::lease::validity::Moment;
 use crate::random::Random;
 use crate::transport::timeouts::Timeouts;
@@ -40,6 +41,7 @@ pub struct Claims {
     at: Duration,
     entries: BTreeMap<ClaimKey, Box<IndexedClaim>>,
     by_request: BTreeMap<RequestId, ClaimKey>,
+    resources: Resources,
     sends: BTreeSet<(Duration, ClaimKey)>,
     ticks: BTreeSet<(Duration, ClaimKey)>,
     /// The acquires that have no response on the current stream since the last switch.
@@ -84,6 +86,7 @@ impl Claims {
             at: Duration::ZERO,
             entries: BTreeMap::new(),
             by_request: BTreeMap::new(),
+            resources: Resources::default(),
             sends: BTreeSet::new(),
             ticks: BTreeSet::new(),
             unmoved: BTreeSet::new(),
@@ -103,6 +106,11 @@ impl Claims {
         self.entries.is_empty()
     }
 
+    /// Whether every claim has ended, or has expired if the cluster has a leader.
+    pub fn are_all_over(&self) -> bool {
+        self.entries.values().all(|entry| entry.claim.is_overdue())
+    }
+
     /// Whether a Release or Cancel is unanswered, and `flush` should wait for it.
     pub fn is_any_ending(&self) -> bool {
         self.entries.values().any(|entry| entry.claim.delays_flush())
@@ -111,8 +119,8 @@ impl Claims {
     /// Adds a claim. Its Acquire is sent with the next [`Self::take_messages`].
     pub fn acquire(&mut self, key: ClaimKey, acquire: Acquire, notice: Duration, now: Reading) {
         self.advance_to(&now);
-        let mut events = Vec::new();
-        let claim = Claim::new(acquire, notice, &self.step(now, &mut events));
+        self.resources.get(&acquire.resource).update(None, Some(Presence::Pending));
+        let claim = Claim::new(acquire, notice, self.at);
         let request = claim.request();
         let entry = IndexedClaim { claim, request, send_at: None, tick_at: None };
         self.entries.insert(key, Box::new(entry));
@@ -138,6 +146,12 @@ impl Claims {
     pub fn renew_until(&mut self, key: ClaimKey, end: Moment, now: Reading) {
         self.advance_to(&now);
         self.update_claim(key, now, |claim, step| claim.renew_until(end, step));
+    }
+
+    /// Stops renewing a lease, because a store has refused its token.
+    pub fn on_token_refused(&mut self, key: ClaimKey, now: Reading) {
+        self.advance_to(&now);
+        self.update_claim(key, now, |claim, step| claim.on_token_refused(step));
     }
 
     /// Forgets a claim without ending it, so that the lease outlives this client.
@@ -519,12 +533,6 @@ impl Claims {
         self.at = self.at.max(now.holder_elapsed_since(&self.started));
     }
 
-    fn step<'a>(&'a self, now: Reading, events: &'a mut Vec<ClaimEvent>) -> Step<'a> {
-        let Self { at, settings, random, unreachable, .. } = self;
-        let unreachable = unreachable.as_ref();
-        Step { now, at: *at, settings, random: &**random, unreachable, events }
-    }
-
     /// Applies `change` to a claim and updates the indexes. Returns false if there is no such
     /// claim.
     fn update_claim(
@@ -537,9 +545,12 @@ impl Claims {
             self;
         let Some(entry) = entries.get_mut(&key) else { return false };
         let (mut events, unreachable) = (Vec::new(), unreachable.as_ref());
+        let (own, before) = (self.resources.get(entry.claim.resource()), entry.claim.presence());
+        let random = &**random;
         let mut step =
-            Step { now, at: *at, settings, random: &**random, unreachable, events: &mut events };
+            Step { now, at: *at, settings, random, unreachable, own, events: &mut events };
         change(&mut entry.claim, &mut step);
+        step.own.update(before, entry.claim.presence());
         let (send_at, tick_at) = (entry.claim.send_at(), entry.claim.tick_at(&step));
         for (index, known, new) in
             [(sends, &mut entry.send_at, send_at), (ticks, &mut entry.tick_at, tick_at)]
@@ -554,6 +565,7 @@ impl Claims {
             self.unmoved.remove(&key);
         }
         if entry.claim.to_send().is_none() {
+            self.resources.forget_if_unused(entry.claim.resource(), *at);
             by_request.remove(&entry.request);
             entries.remove(&key);
         } else if entry.request != entry.claim.request() {

@@ -93,9 +93,12 @@ impl Client {
         self.inner.monitor.stats()
     }
 
-    /// Ends all claims of this client and its clones, and waits for the cluster's responses. All
-    /// leases become lost, and their lock-delays apply, because their work may continue. Waiting
-    /// and later acquires fail with [`Error::Closed`]. Reads and watches keep working.
+    /// Closes this client and its clones. Waiting and later acquires fail with [`Error::Closed`],
+    /// and the call waits for their cancellation. Reads and watches keep working.
+    ///
+    /// Each lease gets a [stop notice](crate::LeaseGuard::notice), but stays valid, because its work
+    /// may still run. The client renews it until the application ends it: at most until its
+    /// `max_hold`, or else for two minutes. This call does not wait for that.
     ///
     /// Cancel safe: the client keeps ending the claims in the background.
     ///

@@ -16,6 +16,7 @@ use crate::lease::claims::ClaimKey;
 use crate::lease::client::Client;
 use crate::lease::held::HeldLease;
 use crate::lease::monitor::LeaseLabel;
+use crate::lease::registry;
 use crate::lease::session::EndRequest;
 use crate::lease::validity::{LeaseState, Moment};
 use crate::lease::view::SharedView;
@@ -55,6 +56,7 @@ impl LeaseGuard {
     /// here.
     pub(crate) fn deliver(&self, max_hold: Option<Duration>) {
         let HeldLease { key, fenced_as, token, view, .. } = &*self.lease;
+        registry::add(&self.lease);
         view.start_monitoring(LeaseLabel { key: *key, resource: fenced_as.clone(), token: *token });
         max_hold.into_iter().for_each(|limit| self.limit_hold(limit, LostReason::MaxHold));
     }
@@ -186,7 +188,8 @@ impl LeaseGuard {
     /// Waits until the work should stop: the lease is
     /// [near its end](crate::AcquireBuilder::notice), has reached
     /// [`max_hold`](crate::AcquireBuilder::max_hold), belongs to a [shard](crate::Shard) that
-    /// should move, is [revoked](Self::is_revoked), or is lost. Cancel safe.
+    /// should move, is [revoked](Self::is_revoked), or is lost; or the client is
+    /// [closed](Client::close). Cancel safe.
     ///
     /// [`check`](Self::check) and fenced writes work until the lease is lost, so that the work can
     /// save its state. A stop notice is final, even if a renewal then succeeds.
@@ -256,8 +259,8 @@ impl LeaseGuard {
     /// # Errors
     /// * [`Error::Lost`] if the lease had already ended. The work may have overlapped with the next
     ///   holder's work, and the lock-delay applies.
-    /// * [`Error::Fault`] if no definite response arrives within the ttl plus the request timeout.
-    ///   The lease has then expired, or will expire once the cluster has a leader.
+    /// * [`Error::Fault`] if no definite response arrives within the request timeout. The client
+    ///   keeps trying in the background.
     ///
     /// # Examples
     /// ```no_run
@@ -356,6 +359,7 @@ impl LeaseGuard {
 
 impl Drop for LeaseGuard {
     fn drop(&mut self) {
+        registry::remove(&self.lease);
         drop(self.end(false));
     }
 }
@@ -376,7 +380,7 @@ impl LossReporter {
             && let Some(endings) = self.endings.upgrade()
         {
             // Fails only if the runtime was shut down. Then nothing renews the lease.
-            let _ = endings.send(EndRequest::RenewUntil(self.key, Moment::PAST));
+            let _ = endings.send(EndRequest::TokenRefused(self.key));
         }
     }
 }

@@ -39,7 +39,7 @@ pub struct Stats {
     /// The number of leases that acquires have returned so far.
     pub grants: u64,
     /// The number of those leases that were lost, or whose [`run`](crate::AcquireBuilder::run)
-    /// ended with a stop notice. Releasing, abandoning and closing are no losses.
+    /// ended with a stop notice. Releasing and abandoning are no losses.
     pub losses: u64,
     /// The number of renewals that got an error or no response in time, per lease and attempt. A
     /// failed connection attempt counts for each lease whose renewal is due.

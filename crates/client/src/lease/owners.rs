@@ -14,8 +14,8 @@ use crate::lease::claim::ClaimEvent;
 use crate::lease::claims::ClaimKey;
 use crate::lease::held::{HeldLease, Writers};
 use crate::lease::monitor::Monitor;
-use crate::lease::validity::Validity;
-use crate::lease::view::SharedView;
+use crate::lease::validity::{Moment, Validity};
+use crate::lease::view::{Closing, SharedView};
 
 /// Receives the result of a release.
 pub(crate) type ReleaseReply = oneshot::Sender<Result<(), Error>>;
@@ -38,7 +38,7 @@ struct Owner {
     kind: LeaseKind,
     notice: Duration,
     role: Role,
-    /// Prevents the client from switching clusters while this lease exists.
+    /// Prevents the client from switching clusters until this lease is lost.
     _hold: Option<Arc<()>>,
     release: Option<ReleaseReply>,
 }
@@ -82,11 +82,20 @@ impl Owners {
         }
     }
 
-    /// Fails each waiting acquire with [`Error::Closed`]. Returns the keys of all claims.
-    pub(crate) fn close(&mut self) -> Vec<ClaimKey> {
-        let waiting = self.owners.values_mut().filter(|it| matches!(it.role, Role::Waiting(_)));
-        waiting.for_each(|owner| owner.fail(Error::Closed));
-        self.owners.keys().copied().collect()
+    pub(crate) fn keys(&self) -> impl Iterator<Item = ClaimKey> {
+        self.owners.keys().copied()
+    }
+
+    /// Fails each waiting acquire with [`Error::Closed`], and [closes](SharedView::close) each lease.
+    pub(crate) fn close(&mut self, end: Moment) -> Vec<(ClaimKey, Closing)> {
+        let close = |owner: &mut Owner| match &owner.role {
+            Role::Holding(view) => view.close(end),
+            Role::Waiting(_) | Role::Done => {
+                owner.fail(Error::Closed);
+                Closing::Unused
+            }
+        };
+        self.owners.iter_mut().map(|(key, owner)| (*key, close(owner))).collect()
     }
 
     /// Reports an event to the application. Returns false if the guard already considers the lease
@@ -124,6 +133,7 @@ impl Owners {
             ClaimEvent::Failed(error) => owner.fail(error),
             ClaimEvent::ValidityChanged(validity) => return owner.update_validity(validity),
             ClaimEvent::Lost(reason) => {
+                owner._hold = None;
                 if let Role::Holding(view) = &owner.role {
                     let is_released =
                         view.mark_lost(reason).is_some_and(|it| it.reason == LostReason::Released);

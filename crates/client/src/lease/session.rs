@@ -36,6 +36,7 @@ use crate::lease::message::{Command, Reply};
 use crate::lease::monitor::Monitor;
 use crate::lease::owners::{Owners, ReleaseReply};
 use crate::lease::validity::Moment;
+use crate::lease::view::Closing;
 use crate::lease::wire::{NodeMessage, Welcome};
 use crate::transport::identity::Identity;
 
@@ -52,6 +53,8 @@ const IDLE: Duration = Duration::from_secs(3_600);
 /// Maximum number of old streams. The oldest are kept, because a slow cluster responds on them
 /// first.
 const OLD_STREAMS_MAX: usize = 4;
+/// How long a closed client renews a lease that has no `max_hold`.
+const HOLD_AFTER_CLOSE: Duration = Duration::from_secs(120);
 /// The time between two warnings about one outage.
 const OUTAGE_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -75,10 +78,14 @@ pub(crate) enum EndRequest {
     Detach(ClaimKey),
     /// Stop renewing the lease at this moment.
     RenewUntil(ClaimKey, Moment),
+    /// Stop renewing the lease now, because a store has refused its token.
+    TokenRefused(ClaimKey),
     /// Report whether a lease on this resource is still held.
     Holds(String, oneshot::Sender<bool>),
-    /// Give up all claims and refuse new ones.
+    /// Give up the waiting claims, refuse new ones, and give each lease a stop notice.
     Close,
+    /// Give up all claims, although their work may still run.
+    AbandonAll,
     /// Reply once no release or cancellation is pending.
     Flush(oneshot::Sender<()>),
 }
@@ -202,7 +209,7 @@ impl Session {
 
     /// Whether all clients and guards are dropped and all claims are over.
     fn is_done(&self) -> bool {
-        self.requests.is_none() && self.endings.is_none() && self.claims.is_empty()
+        self.requests.is_none() && self.endings.is_none() && self.claims.are_all_over()
     }
 
     /// Waits for the next event, or until `wake` completes.
@@ -246,11 +253,17 @@ impl Session {
             Event::Ending(Some(EndRequest::RenewUntil(key, end))) => {
                 self.claims.renew_until(key, end, now)
             }
+            Event::Ending(Some(EndRequest::TokenRefused(key))) => {
+                self.claims.on_token_refused(key, now)
+            }
             Event::Ending(Some(EndRequest::Holds(resource, reply))) => {
                 // Fails only if the application has stopped waiting.
                 let _ = reply.send(self.owners.holds(&resource));
             }
             Event::Ending(Some(EndRequest::Close)) => self.close(now),
+            Event::Ending(Some(EndRequest::AbandonAll)) => {
+                self.owners.keys().for_each(|key| _ = self.claims.give_up(key, now));
+            }
             Event::Ending(Some(EndRequest::Flush(reply))) => self.flushes.push(reply),
             Event::Ending(None) => self.endings = None,
             Event::NodeMessage(Ok(NodeMessage::Answered(attempt, answer))) => {
@@ -419,8 +432,15 @@ impl Session {
 
     fn close(&mut self, now: Reading) {
         self.is_closed = true;
-        for key in self.owners.close() {
-            self.claims.give_up(key, now);
+        // A grant of this batch of events has no guard yet.
+        self.report(now);
+        let end = Moment::new(now, HOLD_AFTER_CLOSE);
+        for (key, closing) in self.owners.close(end) {
+            match closing {
+                Closing::Unused => _ = self.claims.finish(key, WorkReport::UNUSED, now),
+                Closing::Limited => self.claims.renew_until(key, end, now),
+                Closing::Unchanged => {}
+            }
         }
     }
 

@@ -29,12 +29,23 @@ pub(crate) struct SharedView {
     changes: watch::Sender<LeaseState>,
 }
 
+/// What the closing of the client means for a claim.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Closing {
+    /// The application does not have the lease, so the claim can end.
+    Unused,
+    /// The renewals must get a limit.
+    Limited,
+    /// The renewals have a limit, or have stopped.
+    Unchanged,
+}
+
 #[derive(Debug)]
 struct View {
     validity: Validity,
     /// How long before expiry the holder gets a stop notice.
     notice: Duration,
-    /// When `max_hold` or `stop_timeout` expires, and which of them it is.
+    /// When the renewals stop, and why.
     hold_ends: Option<(Moment, LostReason)>,
     /// The state at the last read.
     state: LeaseState,
@@ -47,6 +58,8 @@ struct View {
     /// Set while the lease counts in the statistics and the log: from the end of its acquire until
     /// its loss is logged.
     label: Option<LeaseLabel>,
+    /// Whether the application has received the lease.
+    is_delivered: bool,
 }
 
 impl View {
@@ -93,6 +106,7 @@ impl SharedView {
             worker_trouble,
             cause,
             label,
+            is_delivered: false,
         };
         Self { monitor, view: Mutex::new(view), changes: watch::Sender::new(state) }
     }
@@ -101,7 +115,7 @@ impl SharedView {
     pub(crate) fn start_monitoring(&self, label: LeaseLabel) {
         let mut view = self.view.lock();
         self.monitor.record_grant(&label, view.validity.bound());
-        view.label = Some(label);
+        (view.label, view.is_delivered) = (Some(label), true);
         self.report(&mut view);
     }
 
@@ -190,9 +204,38 @@ impl SharedView {
         }
     }
 
-    /// Sets the moment at which the holder gets a stop notice, even if renewals succeed.
+    /// Sets the moment at which the holder gets a stop notice, even if renewals succeed. An earlier
+    /// moment stays.
     pub(crate) fn hold_until(&self, end: Moment, reason: LostReason) {
-        self.view.lock().hold_ends = Some((end, reason));
+        let (mut view, now) = (self.view.lock(), self.monitor.clock.read());
+        if view.hold_ends.is_none_or(|(old, _)| end.remaining(&now) < old.remaining(&now)) {
+            view.hold_ends = Some((end, reason));
+        }
+    }
+
+    /// Gives the stop notice of a closed client. A lease without a limit is held until `end`.
+    pub(crate) fn close(&self, end: Moment) -> Closing {
+        let mut view = self.view.lock();
+        let state = self.refresh_state(&mut view);
+        let Ok(remaining) = state.remaining() else { return Closing::Unchanged };
+        if !view.is_delivered {
+            self.announce(&mut view, LeaseState::Lost { reason: LostReason::Released });
+            return Closing::Unused;
+        }
+        if !state.should_stop() {
+            view.notice_reason = Some(LostReason::Closed.into());
+            self.announce(&mut view, LeaseState::Stopping { remaining });
+        }
+        if view.hold_ends.is_some() {
+            return Closing::Unchanged;
+        }
+        view.hold_ends = Some((end, LostReason::Closed));
+        Closing::Limited
+    }
+
+    /// Whether the lease is one of the client with this monitor.
+    pub(crate) fn belongs_to(&self, monitor: &Monitor) -> bool {
+        std::ptr::eq(&*self.monitor, monitor)
     }
 
     /// The moment until which the lease is or was valid.

@@ -16,8 +16,8 @@ use crate::lease::client::Client;
 use crate::lease::guard::LeaseGuard;
 
 impl Client {
-    /// Requests leases on all `resources`. The wait limit applies to all of them together. If one
-    /// is not granted, the others are released.
+    /// Requests leases on all `resources`. The wait limit and the request timeout apply to all of
+    /// them together. If one is not granted, the others are released.
     ///
     /// The leases are not granted atomically: the client holds the earlier leases while it waits
     /// for the next lease.
@@ -134,25 +134,32 @@ impl AcquireBuilder<BTreeSet<String>> {
             return Err(BadField::new("resources", "none", "at least one").into());
         }
         self.target.iter().try_for_each(|name| ResourceName::new(name).map(drop))?;
+        let began = self.client.config().runtime.now();
+        let mut refusal = None;
+        let result = self.in_time(began, self.claim_until_all_are_valid(began, &mut refusal)).await;
+        result.map_err(|late| refusal.unwrap_or(late))
+    }
+
+    /// Sets `error` before it waits for the releases, which may outlast the deadline.
+    async fn claim_until_all_are_valid(
+        &self,
+        began: Instant,
+        error: &mut Option<Error>,
+    ) -> Result<LeaseSet, Error> {
         let config = self.client.config();
-        let began = config.runtime.now();
         loop {
             let mut leases = UnusedLeases::default();
-            let claimed = self.claim_each(began, &mut leases).await;
-            let stopping = leases.0.iter().find(|lease| lease.should_stop());
-            if claimed.is_ok() && stopping.is_none() {
+            *error = self.claim_each(began, &mut leases).await.err();
+            if error.is_none() && !leases.0.iter().any(LeaseGuard::should_stop) {
                 leases.0.iter().for_each(|lease| lease.deliver(self.max_hold));
                 return Ok(leases.into_set());
             }
             // If the cluster does not respond, the releases continue in the background.
             let releases = join_all(leases.0.iter().map(|lease| lease.discard()));
             config.runtime.timeout(config.request_timeout, releases).await;
-            claimed?;
-            // A lease got a stop notice while the client waited for another. Start over to preserve
-            // the lock order.
-            if let Some(lease) = stopping.filter(|_| config.runtime.now() - began >= self.wait) {
-                return Err(self.wait_over(lease.resource()).await);
-            }
+            // Without an error, a lease got a stop notice while the client waited for another.
+            // Start over to preserve the lock order.
+            error.take().map_or(Ok(()), Err)?;
         }
     }
 

@@ -6,7 +6,7 @@ use std::ops::Deref;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use leasehold_types::{ClaimState, FencingToken, Holder, LeaseKind, Note, resource_of_slot};
+use leasehold_types::{ClaimState, Fault, FencingToken, Holder, LeaseKind, Note, resource_of_slot};
 
 use crate::error::Error;
 use crate::lease::acquire::AcquireBuilder;
@@ -190,12 +190,25 @@ impl Observer {
                     self.watch = None;
                     if !matches!(error, Error::Watch(_)) {
                         self.reported = None;
-                        return Err(error);
+                        return Err(self.as_outage_if_restored(error));
                     }
                     tracing::debug!(%error, "an observer is rereading the election");
                     self.client.config().runtime.sleep(PAUSE).await;
                 }
             }
+        }
+    }
+
+    /// A client follows a restored cluster later, once its leases are lost.
+    fn as_outage_if_restored(&self, error: Error) -> Error {
+        let identity = self.client.identity();
+        match error {
+            Error::Fault(conflict @ Fault::OtherCluster { .. })
+                if identity.is_confirmed() && !identity.is_pinned() =>
+            {
+                Fault::Unreachable { why: conflict.to_string() }.into()
+            }
+            error => error,
         }
     }
 

@@ -3,6 +3,7 @@
 use crate::error::Error;
 use crate::lease::acquire::AcquireBuilder;
 use crate::lease::guard::LeaseGuard;
+use crate::lease::nesting::as_work_of;
 
 impl AcquireBuilder {
     /// Acquires the lease, runs `work` under it, and ends it. At a
@@ -38,9 +39,9 @@ impl AcquireBuilder {
         let result = tokio::select! {
             biased;
             () = lease.notice() => None,
-            result = work(&lease) => Some(result),
+            result = as_work_of(vec![lease.lease().clone()], work(&lease)) => Some(result),
         };
-        // Closing the client ends the lease without a stop reason.
+        // Work that has ended its own lease has no stop reason.
         let stop_reason = lease.lease().view.report_interruption().or_else(|| lease.check().err());
         // The response is of no use once the lease has expired.
         let config = client.config();

@@ -4,7 +4,7 @@
 //! To write under a lease, use [`StoreClient::fenced`]. It adds the sequence numbers and keeps the
 //! writes in order.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,13 +13,18 @@ use leasehold_api::pb::store::v1::store_service_client::StoreServiceClient;
 use leasehold_api::proof_to_wire;
 use leasehold_net::Channel;
 use leasehold_types::{
-    BadField, ClusterId, Fault, FencingToken, GrantProof, PAGE_BYTES_MAX, StoreRefusal,
+    BadField, ClusterId, Fault, FencingToken, GrantProof, PAGE_BYTES_MAX, ResourceName,
+    StoreRefusal,
 };
+use tokio::time::Instant;
 use tonic::{Response, Status};
 
 use crate::config::{CheckedConfig, ClientConfig};
 use crate::error::Error;
+use crate::grant::Grant;
+use crate::lease::registry;
 use crate::store::batch::write_batch;
+use crate::store::database::Database;
 use crate::store::queues::Queues;
 use crate::store::types::{Entry, Mutation, ReadResult, StoreStatus};
 use crate::transport::channels::Link;
@@ -39,13 +44,16 @@ pub struct StoreClient {
     /// The cluster that has issued the tokens.
     cluster_id: Option<ClusterId>,
     proof: Option<GrantProof>,
+    /// Whether a read without a token is fenced, if this process holds the resource.
+    uses_own_tokens: bool,
 }
 
 #[derive(Debug)]
 struct Inner {
     retrier: Retrier,
-    /// The id of the database that all stores must share. Fetched on first use.
-    database_id: OnceLock<u64>,
+    database: Database,
+    /// The grant of the `leasehold lock` that runs this process.
+    inherited: Option<Grant>,
     /// For the writes without a sequence number.
     queues: Queues,
 }
@@ -92,10 +100,11 @@ impl StoreClient {
         let cluster_id = config.cluster_id.clone();
         let inner = Inner {
             retrier: Retrier::new(config),
-            database_id: OnceLock::new(),
+            database: Database::default(),
+            inherited: Grant::from_env().ok(),
             queues: Queues::default(),
         };
-        Ok(Self { inner: Arc::new(inner), cluster_id, proof: None })
+        Ok(Self { inner: Arc::new(inner), cluster_id, proof: None, uses_own_tokens: true })
     }
 
     /// Returns a clone that sends this proof with each token. Without a proof, the store asks the
@@ -118,30 +127,13 @@ impl StoreClient {
         &self.inner.queues
     }
 
-    /// The database id to send with each request, or 0 if there is only one store. Two databases
-    /// would have two high-water marks, so one of them could accept a stale token. The first
-    /// request therefore checks that all reachable stores have the same database.
+    pub(crate) fn without_own_tokens(&self) -> Self {
+        Self { uses_own_tokens: false, ..self.clone() }
+    }
+
+    /// See [`Database::id`].
     pub(crate) async fn database_id(&self) -> Result<u64, Error> {
-        let Inner { retrier, database_id, .. } = &*self.inner;
-        match database_id.get() {
-            Some(id) => return Ok(*id),
-            None if !retrier.has_several_addresses().await? => return Ok(0),
-            None => {}
-        }
-        let request = pb::StatusRequest { only_database_id: true };
-        let status = |link| async move { Ok(service(link).status(request).await?.into_inner()) };
-        let mut found = retrier.broadcast(status).await;
-        if found.is_empty() {
-            // The stores may just be slow. This call measures the round trip, which sets the next
-            // timeout.
-            found.push(retrier.call(None, status, |_| true).await?);
-            found.extend(retrier.broadcast(status).await);
-        }
-        let id = found[0].database_id;
-        if found.iter().any(|other| other.database_id != id) {
-            return Err(StoreRefusal::WrongDatabase.into());
-        }
-        Ok(*database_id.get_or_init(|| id))
+        self.inner.database.id(self.retrier(), self.retrier().deadline()).await
     }
 
     /// Sends validated writes in order. See [`write_batch`].
@@ -152,19 +144,42 @@ impl StoreClient {
         should_retry: impl Fn(&Fault) -> bool,
         on_error: impl Fn(&Error),
     ) -> Vec<WriteOutcome> {
-        let database_id = match self.database_id().await {
+        let Inner { retrier, database, .. } = &*self.inner;
+        let deadline = retrier.config.runtime.now() + timeout;
+        let id = match database.id(retrier, deadline).await {
             Ok(id) => id,
             Err(error) => return vec![Err(error); requests.len()],
         };
         for request in &mut requests {
             (request.cluster_id, request.proof) = self.grant();
-            request.database_id = database_id;
+            request.database_id = id;
         }
-        write_batch(self.retrier(), requests, timeout, should_retry, on_error).await
+        let send =
+            |it| write_batch(retrier, it, retrier.left_until(deadline), &should_retry, &on_error);
+        // With only one store, no write is refused for its database.
+        let copies = if id == 0 { Vec::new() } else { requests.clone() };
+        let mut outcomes = send(requests).await;
+        let refused = outcomes.iter_mut().zip(copies).filter(|(it, _)| is_wrong_database(it));
+        let (refused, mut again): (Vec<_>, Vec<_>) = refused.unzip();
+        if !again.is_empty() {
+            let retried = match database.follow(retrier, id).await {
+                Ok(id) => {
+                    again.iter_mut().for_each(|request| request.database_id = id);
+                    send(again).await
+                }
+                Err(error) => vec![Err(error); again.len()],
+            };
+            refused.into_iter().zip(retried).for_each(|(outcome, retried)| *outcome = retried);
+        }
+        outcomes
     }
 
     /// Reads one key. This does not need a lease. If `token` is given, the store first raises the
     /// resource's high-water mark to it, or refuses the read if the token is stale.
+    ///
+    /// Without `token`, the read has the token of a valid lease of this process on `resource`, or
+    /// that of `leasehold lock`. So no earlier holder can change the value afterwards. If the store
+    /// refuses that token, the read is repeated without it.
     ///
     /// # Errors
     /// * [`Error::BadField`] if `resource` or `key` is invalid.
@@ -178,16 +193,19 @@ impl StoreClient {
         key: &str,
         token: Option<FencingToken>,
     ) -> Result<ReadResult, Error> {
-        let (cluster_id, proof) = self.grant();
-        let request = pb::GetRequest {
-            resource: resource.to_owned(),
-            key: key.to_owned(),
-            token: token.map(FencingToken::get),
-            cluster_id,
-            proof,
-            database_id: self.database_id().await?,
+        let get = |store: Self, token: Option<FencingToken>, deadline| async move {
+            let (cluster_id, proof) = store.grant();
+            let request = |database_id| pb::GetRequest {
+                resource: resource.to_owned(),
+                key: key.to_owned(),
+                token: token.map(FencingToken::get),
+                cluster_id: cluster_id.clone(),
+                proof: proof.clone(),
+                database_id,
+            };
+            store.read(deadline, request, |mut to, it| async move { to.get(it).await }).await
         };
-        let answer = self.read(request, |mut to, it| async move { to.get(it).await }).await?;
+        let answer = self.with_best_token(resource, token, get).await?;
         Ok(ReadResult { entry: answer.entry.map(Entry::from), mark: answer.mark.into() })
     }
 
@@ -206,25 +224,65 @@ impl StoreClient {
         prefix: &str,
         token: Option<FencingToken>,
     ) -> Result<Vec<Entry>, Error> {
-        let ((cluster_id, proof), mut entries) = (self.grant(), Vec::new());
-        let mut request = pb::ListRequest {
-            resource: resource.to_owned(),
-            prefix: prefix.to_owned(),
-            page_size: PAGE_SIZE,
-            page_token: String::new(),
-            token: token.map(FencingToken::get),
-            cluster_id,
-            proof,
-            database_id: self.database_id().await?,
+        let list = |store: Self, token: Option<FencingToken>, mut deadline| async move {
+            let ((cluster_id, proof), mut entries) = (store.grant(), Vec::new());
+            let mut page_token = String::new();
+            loop {
+                let request = |database_id| pb::ListRequest {
+                    resource: resource.to_owned(),
+                    prefix: prefix.to_owned(),
+                    page_size: PAGE_SIZE,
+                    page_token: page_token.clone(),
+                    token: token.map(FencingToken::get),
+                    cluster_id: cluster_id.clone(),
+                    proof: proof.clone(),
+                    database_id,
+                };
+                let call =
+                    store.read(deadline, request, |mut to, it| async move { to.list(it).await });
+                let page = call.await?;
+                entries.extend(page.entries.into_iter().map(Entry::from));
+                if !next_page(&mut page_token, page.next_page_token)? {
+                    return Ok(entries);
+                }
+                deadline = store.retrier().deadline();
+            }
         };
-        loop {
-            let call = self.read(request.clone(), |mut to, it| async move { to.list(it).await });
-            let page = call.await?;
-            entries.extend(page.entries.into_iter().map(Entry::from));
-            if !next_page(&mut request.page_token, page.next_page_token)? {
-                return Ok(entries);
+        self.with_best_token(resource, token, list).await
+    }
+
+    /// Reads with `token`, or else with a token that this process has for the resource. If the store
+    /// refuses that one, it also refuses the writes that could depend on the read.
+    async fn with_best_token<T, Fut: Future<Output = Result<T, Error>>>(
+        &self,
+        resource: &str,
+        token: Option<FencingToken>,
+        read: impl Fn(Self, Option<FencingToken>, Instant) -> Fut,
+    ) -> Result<T, Error> {
+        let deadline = self.retrier().deadline();
+        if token.is_none() && self.uses_own_tokens {
+            for (store, own) in self.own_tokens(resource) {
+                match read(store, Some(own), deadline).await {
+                    Err(Error::Store(_) | Error::Denied(_) | Error::Refused(_)) => {}
+                    answer => return answer,
+                }
             }
         }
+        read(self.clone(), token, deadline).await
+    }
+
+    /// The tokens of this process's leases and of `leasehold lock`, each with a client that sends
+    /// its proof.
+    fn own_tokens(&self, resource: &str) -> Vec<(Self, FencingToken)> {
+        let sender = |cluster_id, proof| self.with_proof(proof).with_cluster(cluster_id);
+        // The store reports an invalid name.
+        let leases = ResourceName::new(resource).map(|name| registry::valid_leases(&name));
+        let leases = leases.unwrap_or_default().into_iter();
+        let leases = leases.map(|it| (sender(it.cluster_id.clone(), it.view.proof()), it.token));
+        let inherited = self.inner.inherited.iter().filter(|grant| grant.fenced_as == resource);
+        let inherited =
+            inherited.map(|it| (sender(ClusterId::new(&it.cluster_id).ok(), it.proof), it.token));
+        leases.chain(inherited).collect()
     }
 
     /// Reads the status of the store.
@@ -233,20 +291,33 @@ impl StoreClient {
     /// * [`Error::Denied`] if the store denies access to this client.
     /// * [`Error::Fault`] if no definite response arrives within the request timeout.
     pub async fn status(&self) -> Result<StoreStatus, Error> {
-        let request = pb::StatusRequest::default();
-        Ok(self.read(request, |mut to, it| async move { to.status(it).await }).await?.into())
+        let attempt =
+            |link| async { Ok(service(link).status(pb::StatusRequest::default()).await?) };
+        Ok(self.retrier().call(None, attempt, |_| true).await?.into_inner().into())
     }
 
-    async fn read<R: Clone, T, Fut: Future<Output = Result<Response<T>, Status>>>(
+    /// Sends the request for the client's database, and again if the stores were restored.
+    async fn read<R, T, Fut: Future<Output = Result<Response<T>, Status>>>(
         &self,
-        request: R,
+        deadline: Instant,
+        request: impl Fn(u64) -> R,
         send: impl Fn(StoreServiceClient<Channel>, R) -> Fut,
     ) -> Result<T, Error> {
-        let attempt = |link| {
-            let answer = send(service(link), request.clone());
-            async move { Ok(answer.await?.into_inner()) }
+        let (Inner { retrier, database, .. }, request, send) = (&*self.inner, &request, &send);
+        let call = |id| {
+            let attempt = move |link| {
+                let answer = send(service(link), request(id));
+                async move { Ok(answer.await?.into_inner()) }
+            };
+            retrier.call_within(retrier.left_until(deadline), None, attempt, |_| true)
         };
-        self.retrier().call(None, attempt, |_| true).await
+        let id = database.id(retrier, deadline).await?;
+        let answer = call(id).await;
+        if is_wrong_database(&answer) {
+            call(database.follow(retrier, id).await?).await
+        } else {
+            answer
+        }
     }
 
     /// The cluster id and the proof as message fields, which are empty for `None`.
@@ -266,6 +337,10 @@ pub(super) fn write_request(
     let (resource, token) = (resource.to_owned(), token.get());
     let mutations = mutations.into_iter().map(|mutation| mutation.0).collect();
     pb::WriteRequest { resource, token, sequence, mutations, ..Default::default() }
+}
+
+const fn is_wrong_database<T>(answer: &Result<T, Error>) -> bool {
+    matches!(answer, Err(Error::Store(StoreRefusal::WrongDatabase)))
 }
 
 /// Allows responses above the gRPC library's default limit of 4 MiB.

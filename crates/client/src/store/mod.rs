@@ -2,6 +2,7 @@
 
 mod batch;
 pub(crate) mod client;
+mod database;
 pub(crate) mod fenced;
 mod queues;
 pub(crate) mod types;

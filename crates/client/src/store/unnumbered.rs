@@ -77,8 +77,6 @@ impl UnnumberedWriter {
         timeout: Duration,
         on_error: impl Fn(&Error),
     ) -> WriteOutcome {
-        // The first comparison of the stores has its own timeout.
-        store.database_id().await?;
         let runtime = &store.retrier().config.runtime;
         let deadline = runtime.now() + timeout;
         let should_retry = |it: &Fault| idempotent == Idempotent::Yes || it.surely_not_applied();

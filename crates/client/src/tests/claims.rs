@@ -11,8 +11,9 @@ use crate::{Error, LostReason};
 use leasehold_api::{Problem, RENEW_ITEMS_MAX};
 use leasehold_clock::Reading;
 use leasehold_types::{
-    AccessRefusal, Acquire, Caller, ClaimAnswer, ClaimState, EndReason, Fault, FencingToken,
-    GrantProof, HeldBy, Holder, LeaseTtl, Refusal, RequestId, ResourceName, WaitLimit,
+    AccessRefusal, Acquire, Caller, ClaimAnswer, ClaimOptions, ClaimState, EndReason, Fault,
+    FencingToken, GrantProof, HeldBy, Holder, LeaseTtl, LockDelay, Refusal, RequestId,
+    ResourceName, WaitLimit,
 };
 
 use super::support::ms;
@@ -27,6 +28,7 @@ const KEY: ClaimKey = ClaimKey(1);
 struct Harness {
     claims: Claims,
     now: Reading,
+    lock_delay: LockDelay,
 }
 
 impl Harness {
@@ -37,7 +39,7 @@ impl Harness {
         };
         let mut claims = Claims::new(settings, Arc::new(SequentialRandom::default()), at(0));
         claims.on_stream_opened(Duration::from_secs(60), at(0));
-        Self { claims, now: at(0) }
+        Self { claims, now: at(0), lock_delay: LockDelay::default() }
     }
 
     fn acquiring(wait_ms: u64) -> Self {
@@ -56,7 +58,7 @@ impl Harness {
             ttl: LeaseTtl::from_ms(TTL).unwrap(),
             wait: WaitLimit::from_ms(wait_ms).unwrap(),
             caller: Caller::NODE,
-            terms: Default::default(),
+            terms: ClaimOptions { lock_delay: self.lock_delay, ..Default::default() },
             principal: Default::default(),
             connection: Default::default(),
         };
@@ -563,18 +565,20 @@ fn a_request_id_is_replaced_after_half_of_its_retention_period() {
 }
 
 #[test]
-fn exceeding_the_wait_limit_is_reported_as_a_refusal() {
+fn a_wait_that_is_over_ends_with_a_try_lock() {
     let mut harness = Harness::acquiring(2_000);
     let (attempt, command) = harness.single_message_at(0);
     harness.answer(attempt, acquired(&command, WAITING, TTL));
     let (asked_at, (attempt, _)) = harness.next_message();
     assert!((2_000..=2_100).contains(&asked_at), "renewed when the wait limit passes");
     let over = not_renewed(Refusal::Ended { why: EndReason::WaitOver });
-    let no = Error::Refused(Refusal::WaitOver);
-    assert_eq!(
-        harness.answer(attempt, over),
-        [ClaimEvent::Failed(no), ClaimEvent::Over(Ok(false))]
+    assert_eq!(harness.answer(attempt, over), []);
+    let (_, (attempt, last)) = harness.next_message();
+    assert!(
+        matches!(&last, Command::Acquire(it) if it.wait.is_none() && it.request != id_of(&command))
     );
+    let changes = harness.answer(attempt, acquired(&last, held(5), TTL));
+    assert!(matches!(changes[..], [ClaimEvent::Granted { .. }]), "{changes:?}");
 }
 
 #[test]
@@ -896,4 +900,22 @@ fn an_unknown_end_reason_ends_a_lease_and_a_wait() {
     assert_eq!(refuse(&mut Harness::holding()), loss);
     assert_eq!(refuse(&mut waiter), []);
     assert!(matches!(waiter.next_message(), (_, (_, Command::Acquire(_)))), "it queues again");
+}
+
+#[test]
+fn a_grant_that_arrives_after_the_time_limit_and_has_expired_is_no_other_holder() {
+    let mut harness = Harness::new();
+    harness.lock_delay = LockDelay::from_ms(60_000).unwrap();
+    harness.ask(KEY, 0);
+    let (first, acquire) = harness.single_message_at(0);
+    let (cancel, _) = harness.single_message_at(10_000);
+    harness.answer(first, acquired(&acquire, held(5), TTL));
+    harness.answer(cancel, Reply::Cancelled { was_live: false });
+    harness.ask(ClaimKey(2), 0);
+    let (attempt, _) = harness.single_message_at(10_100);
+    let refusal =
+        Refusal::InLockDelay { resource: ResourceName::new("r").unwrap(), remaining_ms: 1 };
+    let changes =
+        harness.answer(attempt, Reply::Failed { problem: refusal.into(), retry_after: None });
+    assert!(matches!(&changes[0], ClaimEvent::Failed(error) if error.is_outage()), "{changes:?}");
 }

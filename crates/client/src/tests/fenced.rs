@@ -463,9 +463,48 @@ async fn several_stores_are_used_only_if_they_have_the_same_database() {
     within(running.write_with("r", token, 2, vec![])).await.unwrap();
     let written = [first.log(), second.log()].concat();
     assert!(written.iter().all(|write| write.database_id == 7), "a client keeps its first id");
-    let wrong = Some(Error::Store(StoreRefusal::WrongDatabase));
-    assert_eq!(within(running.get("r", "k", Some(token))).await.err(), wrong);
-    assert_eq!(within(running.list("r", "", Some(token))).await.err(), wrong);
+    // The first address is down, and may still have the old database.
+    assert!(within(running.get("r", "k", Some(token))).await.unwrap_err().is_outage());
+    assert!(within(running.list("r", "", Some(token))).await.unwrap_err().is_outage());
+}
+
+#[tokio::test]
+async fn a_client_follows_a_new_database_once_all_stores_have_it() {
+    let ((first, one), (second, other)) = (FakeStore::start().await, FakeStore::start().await);
+    let set_ids = |ids: [u64; 2]| {
+        [&first, &second].iter().zip(ids).for_each(|(store, id)| store.set_database_id(id))
+    };
+    let config = ClientConfig { endpoints: vec![one, other], ..ClientConfig::default() };
+    let (client, token) =
+        (StoreClient::with_config(config).unwrap(), FencingToken::new(5).unwrap());
+    let read = async || within(client.get("r", "k", Some(token))).await.map(drop);
+    for id in [7, 8] {
+        set_ids([id, id]);
+        assert_eq!(read().await, Ok(()));
+    }
+    set_ids([9, 10]);
+    assert_eq!(read().await, Err(StoreRefusal::WrongDatabase.into()));
+}
+
+#[tokio::test]
+async fn a_read_without_a_token_is_fenced_while_this_process_has_a_valid_lease() {
+    // The name is unique, because all tests share this process.
+    const NAME: &str = "read without a token";
+    let (cluster, clock) = FakeCluster::start(1).await;
+    let lease = client(cluster.endpoints(), &clock).acquire(NAME).ttl(TTL).await.unwrap();
+    let (store, address) = FakeStore::start().await;
+    let reader = StoreClient::new(&address).unwrap();
+    let tokens_of_a_read = async || {
+        let before = store.fences().len();
+        within(reader.get(NAME, "k", None)).await.unwrap();
+        Vec::from_iter(store.fences()[before..].iter().map(|(_, token, ..)| *token))
+    };
+    assert_eq!(tokens_of_a_read().await, [Some(1)]);
+    store.raise_mark(2);
+    assert_eq!(tokens_of_a_read().await, [Some(1), None]);
+    assert!(lease.check().is_ok());
+    clock.suspend(TTL);
+    assert_eq!(tokens_of_a_read().await, [None]);
 }
 
 #[test]

@@ -6,6 +6,7 @@ mod environment;
 mod fenced;
 mod lifecycle;
 mod monitor;
+mod own_claims;
 mod run;
 mod session;
 mod shards;

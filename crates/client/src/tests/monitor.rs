@@ -124,7 +124,7 @@ async fn the_leases_of_a_failed_acquire_all_are_not_counted() {
 #[tokio::test(start_paused = true)]
 async fn the_wait_time_includes_a_cancelled_acquire_and_survives_close() {
     let (_cluster, client, clock) = in_memory();
-    let _guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
+    let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
     let waiter = tokio::spawn(client.acquire("r").wait(TTL).into_future());
     until("the wait", || (client.stats().waiting == 1).then_some(())).await;
     clock.advance(ms(300));
@@ -132,6 +132,7 @@ async fn the_wait_time_includes_a_cancelled_acquire_and_survives_close() {
     waiter.abort();
     waiter.await.unwrap_err();
     within(client.close()).await.unwrap();
+    within(guard.release()).await.unwrap();
     let expected = crate::Stats { grants: 1, wait_time: ms(300), ..Default::default() };
     assert_eq!(client.stats(), expected);
 }

@@ -98,7 +98,7 @@ async fn closing_the_client_or_dropping_the_future_cancels_the_work_and_abandons
         within(has_started).await.unwrap();
         if closes {
             within(client.close()).await.unwrap();
-            assert_eq!(lost_reason(within(task).await.unwrap()), LostReason::Released);
+            assert_eq!(lost_reason(within(task).await.unwrap()), LostReason::Closed);
         } else {
             task.abort();
         }

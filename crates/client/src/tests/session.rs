@@ -181,17 +181,33 @@ async fn acquire_all_has_one_wait_limit_and_starts_over_if_an_earlier_lease_is_l
 }
 
 #[tokio::test]
-async fn acquire_all_does_not_start_over_after_its_wait_limit() {
+async fn acquire_all_starts_over_after_its_wait_limit_because_no_other_client_has_the_resources() {
     let (cluster, clock) = FakeCluster::start(1).await;
     let client = client(cluster.endpoints(), &clock);
     let mut all = client.acquire_all(["a", "b"]).ttl(TTL).into_future();
     assert!((&mut all).now_or_never().is_none());
     within(async { while !client.holds("a").await {} }).await;
     clock.suspend(TTL * 95 / 100);
-    let error = within(all).await.unwrap_err();
-    assert_eq!((error.reason(), error.metadata()["resource"].as_str()), ("WAIT_OVER", "a"));
-    assert!(error.is_held());
-    assert!(cluster.is_free("a") && cluster.is_free("b"));
+    assert!(!within(all).await.unwrap().should_stop());
+    assert_eq!(cluster.grants("a"), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_closed_client_renews_a_lease_until_its_max_hold_or_else_for_two_minutes() {
+    for (max_hold, reason) in [(None, LostReason::Closed), (Some(200), LostReason::MaxHold)] {
+        let (_cluster, client, clock) = in_memory();
+        let (began, mut request) = (clock.read(), client.acquire("r").ttl(TTL));
+        if let Some(seconds) = max_hold {
+            request = request.max_hold(Duration::from_secs(seconds));
+        }
+        let lease = within(request).await.unwrap();
+        within(client.close()).await.unwrap();
+        assert_eq!(lease.stop_reason(), Some(LostReason::Closed.into()));
+        let loss = advance_clock_until("the loss", &clock, STEP, || lease.check().err()).await;
+        let limit = Duration::from_secs(max_hold.unwrap_or(120));
+        assert!((limit..limit + TTL).contains(&clock.read().holder_elapsed_since(&began)));
+        assert_eq!(loss.reason, reason);
+    }
 }
 
 #[tokio::test]

@@ -101,7 +101,7 @@ impl Identity {
     }
 
     /// The reference count of live leases. Each lease upgrades this `Weak`, and the client does not
-    /// switch clusters while any lease exists.
+    /// switch clusters while any lease is valid.
     pub(crate) fn leases(&self) -> Weak<()> {
         Arc::downgrade(&self.leases)
     }

@@ -211,6 +211,15 @@ impl Retrier {
         }
     }
 
+    /// The deadline of a call that begins now.
+    pub(crate) fn deadline(&self) -> Instant {
+        self.config.runtime.now() + self.config.request_timeout
+    }
+
+    pub(crate) fn left_until(&self, deadline: Instant) -> Duration {
+        deadline.saturating_duration_since(self.config.runtime.now())
+    }
+
     /// The error of a call without a definite response. An unanswered attempt may still be applied.
     /// The text then also has the last error of a connection attempt, which may name the cause.
     fn give_up<F>(

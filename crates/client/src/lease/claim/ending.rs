@@ -1,18 +1,22 @@
-//! Ends a claim: retries a Release or Cancel until there is a definite response, or until the claim
-//! must have expired.
+//! Ends a claim: retries a Release or Cancel until there is a definite response. The retries outlast
+//! the ttl, because lease time stands still while the cluster has no leader.
 
 use std::time::Duration;
 
-use leasehold_types::{FencingToken, LeaseKind};
+use leasehold_types::{FencingToken, LeaseKind, Refusal};
 
 use crate::error::{Error, LostReason};
 use crate::lease::claim::{AfterEnd, Claim, ClaimEvent, Ending, Phase, Step, WorkReport};
+
+/// How long a Release or Cancel is retried.
+const RETRY_TIME_MAX: Duration = Duration::from_secs(24 * 3_600);
 
 impl Claim {
     /// Ends the claim, with the application's report about its work.
     pub(crate) fn finish(&mut self, report: WorkReport, step: &mut Step<'_>) {
         if matches!(self.phase, Phase::Held { .. }) {
             self.may_work = !report.work_stopped;
+            self.is_given_back = !self.is_token_refused;
         }
         self.is_unfinished &= report.is_abandoned;
         self.give_up(step);
@@ -21,7 +25,6 @@ impl Claim {
     /// Releases or cancels the claim, because the application no longer needs it.
     pub(crate) fn give_up(&mut self, step: &mut Step<'_>) {
         self.has_reported = true;
-        let until = self.latest_expiry(step);
         match &mut self.phase {
             Phase::Acquiring if self.first_sent.is_none() => self.terminate(Ok(false), step),
             Phase::Acquiring | Phase::Accepted => self.cancel_then(AfterEnd::Forget, step),
@@ -32,10 +35,13 @@ impl Claim {
             }
             // The application may still wait for the result of its release.
             Phase::Ending(Ending { then: AfterEnd::Report | AfterEnd::ReportCause, .. }) => {}
-            Phase::Ending(Ending { then: AfterEnd::ForgetDenied, .. }) => {}
+            Phase::Ending(Ending {
+                then: AfterEnd::ForgetDenied | AfterEnd::ForgetOverdue,
+                ..
+            }) => {}
             Phase::Ending(ending) => {
                 ending.then = AfterEnd::Forget;
-                ending.until = until;
+                ending.since = step.at;
             }
             Phase::Over => {}
         }
@@ -61,11 +67,19 @@ impl Claim {
     /// request id first and reports the refusal afterwards.
     pub(super) fn refuse(&mut self, refusal: impl Into<Error>, step: &mut Step<'_>) {
         let refusal = refusal.into();
-        if self.unsettled == 0 {
-            self.fail(refusal, step);
-            self.terminate(Ok(false), step);
-        } else {
-            self.cancel_then(AfterEnd::Refuse(refusal), step);
+        if matches!(refusal, Error::Refused(Refusal::WaitOver)) {
+            self.stop_waiting();
+        } else if !self.may_be_behind_an_ending(&refusal, step.own) {
+            let error = self.blame(refusal, step);
+            if self.unsettled > 0 {
+                return self.cancel_then(AfterEnd::Refuse(error), step);
+            }
+            self.fail(error, step);
+            return self.terminate(Ok(false), step);
+        }
+        match self.unsettled {
+            0 => self.reacquire(step),
+            _ => self.cancel_then(AfterEnd::Reacquire, step),
         }
     }
 
@@ -92,8 +106,15 @@ impl Claim {
         else {
             return self.terminate(Ok(ended_now), step);
         };
+        // A refusal shows that the request id had no grant.
+        let is_refused = matches!(then, AfterEnd::Refuse(_));
+        let may_have_had_grant = self.was_accepted || self.unsettled > 0 && !is_refused;
+        if may_have_had_grant && (!ended_now || self.may_work && !self.is_given_back) {
+            self.remember_own_delay(step);
+        }
         match then {
             AfterEnd::Forget
+            | AfterEnd::ForgetOverdue
             | AfterEnd::ForgetDenied
             | AfterEnd::Report
             | AfterEnd::ReportCause => self.terminate(Ok(ended_now), step),
@@ -115,23 +136,46 @@ impl Claim {
     }
 
     fn end(&mut self, token: Option<FencingToken>, then: AfterEnd, step: &Step<'_>) {
-        let until = self.latest_expiry(step);
-        self.phase = Phase::Ending(Ending { token, then, until, unsettled: 0 });
+        self.phase = Phase::Ending(Ending { token, then, since: step.at, unsettled: 0 });
         self.in_flight = None;
         self.send_at = step.at;
         self.not_before = step.at;
         self.backoff.reset();
     }
 
-    /// The claim's latest possible expiry: its ttl, plus the request timeout in case there is no
-    /// leader for a while.
-    fn latest_expiry(&self, step: &Step<'_>) -> Duration {
-        let ttl = self.ttl().max(self.acquire.ttl.as_duration());
-        step.at + ttl + step.settings.request_timeout
+    /// When to call [`Self::on_late_end`].
+    pub(super) fn end_is_late_at(&self, ending: &Ending, step: &Step<'_>) -> Duration {
+        let timeout = step.settings.request_timeout;
+        ending.since
+            + match ending.then {
+                AfterEnd::Report | AfterEnd::ReportCause => timeout,
+                AfterEnd::ForgetOverdue => RETRY_TIME_MAX,
+                _ => self.ttl().max(self.acquire.ttl.as_duration()) + timeout,
+            }
+    }
+
+    /// Handles an end that is not confirmed in time. First the release stops waiting for it, then
+    /// `flush` does, and finally the claim stops retrying.
+    pub(super) fn on_late_end(&mut self, step: &mut Step<'_>) {
+        let unconfirmed = Err(self.timeout_fault(step).into());
+        let may_exist = self.was_accepted || self.unsettled > 0;
+        let Phase::Ending(ending) = &mut self.phase else { return };
+        ending.then = match ending.then {
+            AfterEnd::Report => AfterEnd::Forget,
+            AfterEnd::Forget | AfterEnd::ForgetDenied if may_exist => AfterEnd::ForgetOverdue,
+            _ => return self.terminate(unconfirmed, step),
+        };
+        step.events.push(ClaimEvent::Over(unconfirmed));
     }
 
     pub(crate) const fn delays_flush(&self) -> bool {
-        matches!(&self.phase, Phase::Ending(it) if !matches!(it.then, AfterEnd::ForgetDenied))
+        use AfterEnd::{ForgetDenied, ForgetOverdue};
+        matches!(&self.phase, Phase::Ending(it) if !matches!(it.then, ForgetDenied | ForgetOverdue))
+    }
+
+    /// Whether the claim is only retrying an end for which nothing waits.
+    pub(crate) const fn is_overdue(&self) -> bool {
+        matches!(self.phase, Phase::Ending(Ending { then: AfterEnd::ForgetOverdue, .. }))
     }
 
     pub(crate) const fn is_ending(&self) -> bool {

@@ -34,10 +34,13 @@
 //!   have the lease yet, the claim cancels its request id, and acquires again.
 //! * A refusal is reported only when no earlier attempt can still be granted. So if attempts are
 //!   unanswered, the claim first cancels its request id.
+//! * A wait that is over ends with a try-lock, because an outage may have kept the claim from its
+//!   turn. The refusal then names the holder.
 //! * Without a valid credential, a claim cannot be cancelled. So its acquire fails immediately, and
 //!   the claim keeps trying to cancel in the background.
 
 mod ending;
+mod held_by;
 mod responses;
 
 use std::time::Duration;
@@ -45,11 +48,12 @@ use std::time::Duration;
 use leasehold_api::routine_commit_delay;
 use leasehold_clock::Reading;
 use leasehold_types::{
-    Acquire, EndReason, Fault, FencingToken, LeaseTtl, Refusal, RequestId, WaitLimit,
+    Acquire, EndReason, Fault, FencingToken, LeaseTtl, RequestId, ResourceName, WaitLimit,
 };
 
 use crate::error::{Error, LostReason, outcome_unknown};
 use crate::lease::message::Command;
+use crate::lease::own_claims::OwnClaims;
 use crate::lease::validity::{Moment, Validity};
 use crate::random::Random;
 use crate::transport::backoff::{Backoff, MAX_DELAY};
@@ -83,6 +87,8 @@ pub(crate) struct Step<'a> {
     pub(crate) random: &'a dyn Random,
     /// The last connection error, if no node is reachable.
     pub(crate) unreachable: Option<&'a Fault>,
+    /// The client's claims on the same resource.
+    pub(crate) own: &'a mut OwnClaims,
     /// Events to report to the application, in order.
     pub(crate) events: &'a mut Vec<ClaimEvent>,
 }
@@ -110,8 +116,8 @@ pub enum ClaimEvent {
     ValidityChanged(Validity),
     /// The lease is lost.
     Lost(LostReason),
-    /// The claim is over and can be removed: `true` if our Release or Cancel may have ended it,
-    /// `false` if not, and an error if the end is not confirmed.
+    /// The claim is over for the application: `true` if our Release or Cancel may have ended it,
+    /// `false` if not, and an error if the end is not confirmed yet.
     Over(Result<bool, Error>),
 }
 
@@ -137,6 +143,12 @@ pub(crate) struct Claim {
     may_work: bool,
     /// The application received the lease, and has not reported that its work is finished.
     is_unfinished: bool,
+    /// The application has ended the lease while it was valid.
+    is_given_back: bool,
+    /// A store has refused the token, so the lease is lost.
+    is_token_refused: bool,
+    /// The value of [`OwnClaims::ends`] when the current request id was first sent.
+    ends_at_first_send: u64,
     phase: Phase,
     /// The ttl that the cluster applies. Before the first response, this is the requested ttl.
     ttl: LeaseTtl,
@@ -150,6 +162,8 @@ pub(crate) struct Claim {
     first_sent: Option<Duration>,
     /// Number of Acquires with the current request id that may still be applied.
     unsettled: u32,
+    /// Whether the cluster has accepted an Acquire with the current request id.
+    was_accepted: bool,
     /// The last Acquire failed because a member runs a version that does not support it.
     saw_outdated_member: bool,
     /// Whether the wait for a grace period has been logged.
@@ -210,8 +224,8 @@ pub(super) struct Ending {
     token: Option<FencingToken>,
     /// What to do after a definite response.
     then: AfterEnd,
-    /// When to stop retrying, if the application already has its result.
-    until: Duration,
+    /// When the application has ended the claim, or has got its result.
+    since: Duration,
     /// Number of attempts that may have ended the claim.
     unsettled: u32,
 }
@@ -222,6 +236,8 @@ pub(super) enum AfterEnd {
     Forget,
     /// Like `Forget`, but `flush` does not wait, because the client has no valid credential.
     ForgetDenied,
+    /// Like `Forget`, but nothing waits, because the claim has expired if the cluster has a leader.
+    ForgetOverdue,
     /// Report whether the release has ended the lease.
     Report,
     /// A retried release found no lease. Send a renewal, whose refusal contains the end reason, and
@@ -256,12 +272,15 @@ impl Ending {
 
 impl Claim {
     /// Creates a claim whose Acquire is due immediately.
-    pub(crate) fn new(acquire: Acquire, notice: Duration, step: &Step<'_>) -> Self {
+    pub(crate) fn new(acquire: Acquire, notice: Duration, at: Duration) -> Self {
         Self {
-            asked_at: step.at,
+            asked_at: at,
             has_reported: false,
             may_work: false,
             is_unfinished: false,
+            is_given_back: false,
+            is_token_refused: false,
+            ends_at_first_send: 0,
             phase: Phase::Acquiring,
             ttl: acquire.ttl,
             acquire,
@@ -271,15 +290,20 @@ impl Claim {
             aged_grant_at: None,
             first_sent: None,
             unsettled: 0,
+            was_accepted: false,
             saw_outdated_member: false,
             logged_grace_period: false,
             in_flight: None,
             may_be_delayed: false,
             must_renew_again: false,
-            send_at: step.at,
-            not_before: step.at,
+            send_at: at,
+            not_before: at,
             backoff: Backoff::up_to(MAX_DELAY),
         }
+    }
+
+    pub(crate) const fn resource(&self) -> &ResourceName {
+        &self.acquire.resource
     }
 
     /// The current request id.
@@ -348,7 +372,9 @@ impl Claim {
         self.not_before = step.at + SEND_INTERVAL_MIN;
         match &mut self.phase {
             Phase::Acquiring => {
-                self.first_sent.get_or_insert(step.at);
+                if self.first_sent.is_none() {
+                    (self.first_sent, self.ends_at_first_send) = (Some(step.at), step.own.ends);
+                }
                 self.unsettled = self.unsettled.saturating_add(1);
                 Some(Command::Acquire(Acquire {
                     wait: self.wait_left(step.at),
@@ -391,7 +417,7 @@ impl Claim {
         let timeout_at = (!self.has_reported).then(|| self.times_out_at(step.settings));
         let own = match &self.phase {
             Phase::Acquiring => self.id_too_old_at(step.settings),
-            Phase::Accepted => None,
+            Phase::Accepted => self.own_wait_warning_at(step),
             Phase::Held { .. } => self.validity.map(|validity| {
                 let next = match validity.is_uncertain() {
                     true => validity.bound().remaining(&step.now).saturating_sub(self.notice),
@@ -402,7 +428,7 @@ impl Claim {
                     Renewals::Unlimited | Renewals::Stopped => step.at + next,
                 }
             }),
-            Phase::Ending(ending) => self.has_reported.then_some(ending.until),
+            Phase::Ending(ending) => self.has_reported.then(|| self.end_is_late_at(ending, step)),
             Phase::Over => return None,
         };
         timeout_at.into_iter().chain(own).min()
@@ -414,6 +440,7 @@ impl Claim {
         self.expire_if_due(step);
         self.mark_uncertain_if_overdue(step);
         self.report_notice(step);
+        self.warn_about_own_wait(step);
         if !self.has_reported && step.at >= self.times_out_at(step.settings) {
             self.fail(self.timeout_fault(step).into(), step);
             self.give_up(step);
@@ -424,8 +451,10 @@ impl Claim {
             {
                 self.cancel_then(AfterEnd::Reacquire, step);
             }
-            Phase::Ending(ending) if self.has_reported && step.at >= ending.until => {
-                self.terminate(Err(self.timeout_fault(step).into()), step);
+            Phase::Ending(ending)
+                if self.has_reported && step.at >= self.end_is_late_at(ending, step) =>
+            {
+                self.on_late_end(step);
             }
             _ => {}
         }
@@ -479,6 +508,8 @@ impl Claim {
         // The failures of the Acquire must not delay the first renewal, which may be due already.
         self.backoff.reset();
         (self.has_reported, self.may_work, self.is_unfinished) = (true, true, true);
+        step.own.granted_at = Some(step.at);
+        self.forget_own_delay(step);
         let (ttl, request) = (self.ttl, self.acquire.request);
         step.events.push(ClaimEvent::Granted { token, slot, request, ttl, validity });
     }
@@ -500,6 +531,12 @@ impl Claim {
             Renewals::Stopped => {}
         }
         self.report_notice(step);
+    }
+
+    /// Stops renewing a lease whose token a store has refused.
+    pub(crate) fn on_token_refused(&mut self, step: &mut Step<'_>) {
+        self.is_token_refused = true;
+        self.renew_until(Moment::PAST, step);
     }
 
     /// Wakes the application if a stop notice is due. The guard also checks this on every read.
@@ -559,10 +596,8 @@ impl Claim {
     }
 
     fn reacquire(&mut self, step: &mut Step<'_>) {
-        if !self.acquire.wait.is_none() && self.wait_is_over(step.at) {
-            self.fail(Refusal::WaitOver.into(), step);
-            self.terminate(Ok(false), step);
-            return;
+        if self.wait_is_over(step.at) {
+            self.stop_waiting();
         }
         self.acquire.request = RequestId::from_bytes(step.random.draw());
         self.phase = Phase::Acquiring;
@@ -570,9 +605,15 @@ impl Claim {
         self.validity = None;
         self.aged_grant_at = None;
         self.first_sent = None;
-        self.unsettled = 0;
+        (self.unsettled, self.was_accepted) = (0, false);
         self.in_flight = None;
         self.schedule_retry(None, step);
+    }
+
+    /// Turns the next request id into a try-lock. The time limit stays.
+    fn stop_waiting(&mut self) {
+        self.asked_at += requested_wait(&self.acquire);
+        self.acquire.wait = WaitLimit::NONE;
     }
 
     fn fail(&mut self, error: Error, step: &mut Step<'_>) {

@@ -22,6 +22,7 @@ impl Claim {
     ) {
         self.clear_in_flight(attempt);
         self.saw_outdated_member = false;
+        self.was_accepted = true;
         self.unsettled = self.unsettled.saturating_sub(1);
         self.on_claim_state(sent, answer, step);
     }
@@ -269,13 +270,30 @@ impl Claim {
     /// granted any more.
     fn on_claim_ended(&mut self, why: EndReason, step: &mut Step<'_>) {
         self.unsettled = 0;
+        let is_own_end = match why {
+            EndReason::Expired | EndReason::Forced => false,
+            EndReason::Released => self.is_ending(),
+            _ => true,
+        };
+        if !is_own_end {
+            self.remember_own_delay(step);
+        }
         match (&self.phase, why) {
             (Phase::Ending(ending), _) => self.on_end_confirmed(ending.may_have_caused(why), step),
             (Phase::Over, _) => {}
             (Phase::Held { .. }, _) => self.mark_lost(LostReason::Ended(why), step),
             // The claim expired before the client could renew it. The application still waits, so
             // acquire again.
-            (Phase::Acquiring | Phase::Accepted, EndReason::Expired) => self.reacquire(step),
+            (Phase::Acquiring | Phase::Accepted, EndReason::Expired) => {
+                if !self.wait_is_over(step.at) {
+                    tracing::warn!(
+                        resource = %self.acquire.resource,
+                        "a waiting claim was not renewed in time, so it has lost its place in the \
+                         queue"
+                    );
+                }
+                self.reacquire(step);
+            }
             // An operator ended the lease before the client learned of the grant.
             (Phase::Acquiring | Phase::Accepted, EndReason::Released | EndReason::Forced)
                 if !self.acquire.wait.is_none() =>
@@ -314,6 +332,7 @@ impl Claim {
     }
 
     fn mark_lost(&mut self, reason: LostReason, step: &mut Step<'_>) {
+        self.remember_own_delay(step);
         step.events.push(ClaimEvent::Lost(reason));
         self.terminate(Ok(false), step);
     }

@@ -63,6 +63,9 @@ impl Membership<'_> {
             Err(error) = self.announce(lease, note) => error,
             Err(error) = self.track_group(lease) => error,
         };
+        if self.options.client().is_closed() {
+            return Err(Error::Closed);
+        }
         let Some(loss) = lease.stop_reason() else { return Err(error) };
         self.send(Event::Left(Some(format!("the lease of its worker ends: {loss}").into())));
         tracing::warn!(

@@ -26,7 +26,11 @@ pub struct Job {
     pub request: Option<RequestId>,
     pub lease: Option<Lease>,
     is_refused: bool,
+    /// The latest request id that the cluster has refused.
+    refused: Option<RequestId>,
     is_denied: bool,
+    /// The token that a refusal has named, until the world has checked it.
+    pub held_by: Option<usize>,
     /// A request id that was reported as revoked before the job had its lease.
     revoked: Option<RequestId>,
     /// When the job stopped needing its claim. It then calls `flush`, unless it calls `close`.
@@ -66,7 +70,9 @@ impl Job {
             request: None,
             lease: None,
             is_refused: false,
+            refused: None,
             is_denied: false,
+            held_by: None,
             revoked: None,
             over_at: None,
             flush_call: None,
@@ -91,12 +97,16 @@ impl Job {
         let mut call = async move { client.close().await }.boxed();
         assert!((&mut call).now_or_never().is_none());
         self.flush_call = Some(call);
-        self.over_at.get_or_insert(facts.now);
+        self.over_at = self.over_at.or(self.lease.is_none().then_some(facts.now));
         if let Some(lease) = &mut self.lease {
             facts.states.reach_if(lease.lost.is_none(), "close with a lease");
-            lease.expect_loss(LostReason::Released);
-            lease.is_closed = true;
+            lease.on_close(facts.now);
         }
+    }
+
+    /// Whether the job had stopped needing its claim before `other` asked.
+    pub fn was_over_before(&self, other: &Self) -> bool {
+        self.over_at.is_some_and(|at| at < other.asked_at)
     }
 
     pub const fn is_waiting(&self) -> bool {
@@ -111,7 +121,14 @@ impl Job {
             (terms.lock_delay.as_ms(), terms.hold_at_least.as_ms()),
             (LOCK_DELAY, hold_at_least)
         );
-        assert_eq!(sent.wait.is_none(), wait == 0);
+        let is_last_try = sent.wait.is_none() && wait > 0;
+        facts.states.reach_if(is_last_try, "last try of a waiter");
+        assert!(wait > 0 || sent.wait.is_none());
+        assert!(
+            !is_last_try
+                || lease_time(facts.now) >= lease_time(self.asked_at) + wait
+                || facts.now >= self.asked_at + wait
+        );
         assert!(
             sent.wait.as_ms() <= 1
                 || facts.now + sent.wait.as_ms() <= self.asked_at + wait + facts.paused,
@@ -119,7 +136,9 @@ impl Job {
         );
         if let Some(old) = self.request.replace(sent.request).filter(|old| *old != sent.request) {
             facts.states.reach("new request id");
-            assert!(facts.cluster.end_reason(old).is_some(), "one acquire has two claims");
+            let has_ended = facts.cluster.end_reason(old).is_some();
+            facts.states.reach_if(!has_ended, "retry behind a pending release");
+            assert!(has_ended || self.refused == Some(old), "one acquire has two claims");
         }
     }
 
@@ -156,7 +175,7 @@ impl Job {
         assert!(!by_token || self.options.kind != LeaseKind::Shared, "readers share their token");
         // The background task cannot know that the guard still waits in the acquire's future.
         let may_seem_used = self.options.habit == Habit::NeverAwaits
-            && (self.client.is_closed() || !facts.is_calm_for(facts.now - self.asked_at));
+            && !facts.is_calm_for(facts.now - self.asked_at);
         match &mut self.lease {
             Some(lease) => lease.on_release_sent(report, facts),
             None => assert!(
@@ -188,6 +207,9 @@ impl Job {
         must_accept: bool,
         facts: &Facts<'_>,
     ) {
+        if let Err(Problem::Refusal(Refusal::Held { .. })) = valid_until {
+            self.refused = self.request;
+        }
         let Some(lease) = &mut self.lease else { return };
         match (valid_until, lease.left(facts)) {
             (Ok(until), Some(left)) if must_accept && lease.published().may_act() => {
@@ -281,19 +303,21 @@ impl Job {
         let wait = self.options.wait;
         self.is_refused = matches!(error, Error::Refused(_) | Error::WaitOver(_));
         self.is_denied = matches!(error, Error::Denied(_));
+        self.held_by = error.metadata().get("token").and_then(|token| token.parse().ok());
         facts.states.reach(match error {
             Error::Denied(_) if facts.unauthenticated.contains(&facts.now) => {
                 if self.claim_state(facts).is_some() { "denial of a waiter" } else { "denial" }
             }
-            Error::Refused(Refusal::Held { .. } | Refusal::Ended { why: EndReason::Forced })
-                if wait == 0 =>
-            {
-                "refusal"
-            }
+            Error::Refused(Refusal::Held { .. }) if wait == 0 => "refusal",
+            Error::Refused(Refusal::Ended { why: EndReason::Forced }) => "refusal",
             Error::WaitOver(_)
                 if wait > 0 && lease_time(facts.now) >= lease_time(self.asked_at) + wait =>
             {
                 "wait over"
+            }
+            Error::Fault(fault) if fault.to_string().contains("this client has lost") => {
+                self.is_refused = true;
+                "blocked by a lost lease"
             }
             Error::Fault(fault) if facts.now >= self.deadline() => {
                 assert!(
@@ -311,6 +335,9 @@ impl Job {
         if result.is_err() {
             facts.states.reach("flush times out");
             return assert!(!facts.is_calm_for(3 * REQUEST_TIMEOUT), "{result:?} without a fault");
+        }
+        if self.over_at.is_none() {
+            return facts.states.reach("close returns while the work runs");
         }
         let is_detached = matches!(self.lease, Some(Lease { end: Some((End::Detach, _)), .. }));
         facts.states.reach_if(is_detached, "leave");

@@ -54,7 +54,6 @@ pub struct Lease {
     is_handed_over: bool,
     /// The end of the validity, as it was when the store refused the token.
     refused_until: Option<Moment>,
-    pub is_closed: bool,
 }
 
 impl Lease {
@@ -88,7 +87,6 @@ impl Lease {
             is_revoked: false,
             is_handed_over: false,
             refused_until: None,
-            is_closed: false,
             guard: Some(guard),
         }
     }
@@ -115,6 +113,11 @@ impl Lease {
             self.is_handed_over |= !self.must_stop();
             self.notice_at = self.notice_at.or(self.is_handed_over.then_some(now));
         }
+    }
+
+    /// No sequence lasts for the two minutes after which a closed client stops renewing.
+    pub fn on_close(&mut self, now: u64) {
+        self.notice_at = self.notice_at.or((!self.must_stop()).then_some(now));
     }
 
     pub fn refuse_token(&mut self) {
@@ -242,9 +245,7 @@ impl Lease {
         let WorkReport { work_stopped, is_abandoned } = report;
         self.releases_sent += 1;
         assert!(!self.published().may_act(), "a lease is released while the guard is valid");
-        if self.is_closed && self.lost == Some(REFUSED)
-            || self.refused_until.is_some_and(|until| until.has_come(&facts.reading))
-        {
+        if self.refused_until.is_some_and(|until| until.has_come(&facts.reading)) {
             // The client may have given up the claim before the application ended the lease.
             facts.states.reach_if(self.end.is_none(), "expiry of a refused lease");
             return assert!(!work_stopped || self.end.is_some(), "work_stopped after an expiry");
@@ -391,6 +392,6 @@ impl Lease {
     }
 
     fn release_deadline(&self) -> u64 {
-        self.end.expect("a release").1 + self.options.ttl + REQUEST_TIMEOUT
+        self.end.expect("a release").1 + REQUEST_TIMEOUT
     }
 }

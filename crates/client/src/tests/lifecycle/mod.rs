@@ -10,6 +10,8 @@
 //! - A release skips the lock-delay and `hold_at_least` only if the application has asked for that.
 //! - A lease ends as abandoned, unless the application has released it before its own stop notice.
 //! - The results of `acquire`, `release`, `flush` and `close` are timely and true.
+//! - `close` gives a stop notice, and frees no resource that the application has.
+//! - An acquire is not refused as held because of a claim that the application has given up.
 //! - A waiting claim that is marked as disconnected is renewed immediately.
 //! - Only a routine renewal allows a commit delay, and two thirds of the ttl are left after it.
 //! - An acquire is denied only while the client has no valid credential, and then soon.
@@ -36,6 +38,7 @@ use leasehold_types::{ClaimAnswer, RequestId};
 
 use self::events::{End, Event, Fault, Span, Step, Target};
 use self::job::Job;
+use self::lease::Lease;
 use self::machine::Machine;
 use self::network::{Network, Response};
 use super::support::fake_lease::FakeCluster;
@@ -89,6 +92,10 @@ const REQUIRED_STATES: &[&str] = &[
     "release after a stop notice",
     "release after a hand-over",
     "close with a lease",
+    "close returns while the work runs",
+    "last try of a waiter",
+    "retry behind a pending release",
+    "blocked by a lost lease",
     "flush times out",
     "the log blames a node",
     "the log blames a pause",
@@ -325,6 +332,7 @@ impl<'a> World<'a> {
             machine.poll_tasks(context);
             let (jobs, facts) = self.split();
             jobs.iter_mut().for_each(|job| job.poll(context, &facts));
+            check_refusals(jobs, &facts);
         }
         self.network.sessions.extend(self.node.take_sessions().into_iter().map(Some));
         let commands = self.network.accept(self.now);
@@ -366,6 +374,21 @@ impl<'a> World<'a> {
             states: self.states,
         };
         (&mut self.jobs, facts)
+    }
+}
+
+fn check_refusals(jobs: &mut [Job], facts: &Facts<'_>) {
+    for at in 0..jobs.len() {
+        let Some(token) = jobs[at].held_by.take() else { continue };
+        let request = Some(facts.cluster.granted[token - 1]);
+        let is_leftover = |job: &Job| job.request == request && job.was_over_before(&jobs[at]);
+        let is_detached =
+            |job: &Job| matches!(job.lease, Some(Lease { end: Some((End::Detach, _)), .. }));
+        let has_valid_lease = jobs[at].client.stats().held > 0;
+        assert!(
+            has_valid_lease || !jobs.iter().any(|job| is_leftover(job) && !is_detached(job)),
+            "a claim that was given up counts as a holder"
+        );
     }
 }
 

@@ -1,0 +1,34 @@
+//! Finds an acquire that the work of a lease calls for the same resource. It would wait for itself.
+
+use std::sync::Arc;
+
+use leasehold_types::LeaseKind;
+
+use crate::lease::held::HeldLease;
+use crate::lease::monitor::Monitor;
+
+tokio::task_local! {
+    /// The leases whose work is being polled. A spawned task does not inherit them.
+    static OUTER: Vec<Arc<HeldLease>>;
+}
+
+/// Runs `work` as the work of these leases.
+pub(crate) async fn as_work_of<T>(
+    mut leases: Vec<Arc<HeldLease>>,
+    work: impl Future<Output = T>,
+) -> T {
+    leases.extend(OUTER.try_with(Vec::clone).unwrap_or_default());
+    OUTER.scope(leases, work).await
+}
+
+/// Whether the caller is the work of a valid lease on `resource`, of the client with this monitor.
+/// A slot does not count, because another slot can become free.
+pub(crate) fn is_nested(client: &Monitor, resource: &str) -> bool {
+    let blocks = |lease: &Arc<HeldLease>| {
+        lease.resource.as_str() == resource
+            && !matches!(lease.kind, LeaseKind::Slot { .. })
+            && lease.view.belongs_to(client)
+            && lease.check().is_ok()
+    };
+    OUTER.try_with(|outer| outer.iter().any(blocks)).unwrap_or(false)
+}
