@@ -54,10 +54,11 @@ final class Canceller {
     /** Waits for the response. Returns null, or why the end of the claim is not confirmed. */
     Failure await(CallRunner runner, long timeout) {
       runner.await(result, timeout);
-      if (!call.outcome.isDone()) {
+      // A closed client gives up its last Cancels after the timeout, which is an outage too.
+      Failure failure = call.outcome.isDone() ? call.outcome.join().failure() : Failure.CLOSED;
+      if (failure == Failure.CLOSED) {
         return call.summary();
       }
-      Failure failure = call.outcome.join().failure();
       return failure == null || failure.isConflict() ? null : failure;
     }
 

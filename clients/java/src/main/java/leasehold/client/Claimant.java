@@ -140,8 +140,6 @@ final class Claimant {
           Canceller.awaitAll(cancels.pending(), calls, min(deadline.left(), cluster.timeout));
       if (failure == null && !deadline.isOver()) {
         return;
-      } else if (failure == Failure.CLOSED) {
-        throw failure.toException();
       }
       String cause = failure == null ? "" : ": " + failure.message();
       throw outage("an earlier claim of this client may still block " + resource + cause);

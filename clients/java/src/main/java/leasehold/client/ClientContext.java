@@ -71,14 +71,17 @@ final class ClientContext {
     readers.forEach(Runnable::run);
     renewer.claims().forEach(Claim::onClose);
     waiters.forEach(waiter -> runner.await(waiter.ended, deadline.left()));
-    Failure failure = Canceller.awaitAll(canceller.pending(), runner, deadline.left());
+    var awaited = Set.copyOf(canceller.pending());
+    Failure failure = Canceller.awaitAll(awaited, runner, deadline.left());
     isDraining = true;
-    if (stopIfDrained(deadline.left())) {
+    if (!awaited.containsAll(canceller.pending())) {
+      // The work has ended a lease meanwhile, and that Cancel has its own timeout.
+      cluster.threads.execute(() -> stopIfDrained(cluster.timeout));
+    } else if (stopIfDrained(deadline.left())) {
       cluster.awaitThreads();
-    } else {
-      Log.flush();
     }
-    if (failure != null && failure != Failure.CLOSED) {
+    Log.flush();
+    if (failure != null) {
       String message = "some claims remain until they expire: " + failure.message();
       throw Failure.unknown(Kind.FAULT, message).toException();
     }
