@@ -39,15 +39,23 @@ class Lead {
 
 const [bootClock, wallClock] = [new Lead(() => os.uptime() * 1000), new Lead(() => Date.now())];
 let isFuse: boolean | undefined;
+let isUptimeReadable: boolean | undefined;
 let total = 0;
 
-/** In some containers, a daemon (lxcfs) serves /proc/uptime. A read then blocks while that daemon hangs. */
-function isUptimeOnFuse(): boolean {
+/** Returns "" after an error. */
+function read(path: string): string {
   try {
-    return / \/proc\/uptime .* - fuse/.test(readFileSync("/proc/self/mountinfo", "latin1"));
+    return readFileSync(path, "latin1");
   } catch {
-    return false; // Without /proc, `os.uptime()` asks the kernel.
+    return "";
   }
+}
+
+/** `os.uptime()` asks the kernel while /proc/uptime fails. In a container, these two can have different origins. */
+function hasUptimeChangedSource(): boolean {
+  const before = isUptimeReadable;
+  isUptimeReadable = /^\d/.test(read("/proc/uptime"));
+  return isUptimeReadable !== before;
 }
 
 /**
@@ -59,8 +67,11 @@ export function suspendedTime(): number {
   const wallJump = wallClock.jump() ?? 0;
   // A suspension moves both clocks, so a file that can block is read only after the wall clock has jumped.
   if (isFuse && wallJump < RESOLUTION) return total;
-  isFuse ??= isUptimeOnFuse();
-  const bootJump = bootClock.jump() ?? wallJump;
-  total += isFuse ? Math.min(bootJump, wallJump) : bootJump;
+  // In some containers, a daemon (lxcfs) serves the file. A read then blocks while that daemon hangs.
+  isFuse ??= / \/proc\/uptime .* - fuse/.test(read("/proc/self/mountinfo"));
+  const bootJump = bootClock.jump();
+  const isSuspect = bootJump === undefined || bootJump > wallJump + 2 * RESOLUTION;
+  const hasNewOrigin = isSuspect && (isFuse || hasUptimeChangedSource());
+  total += hasNewOrigin ? wallJump : (bootJump ?? wallJump);
   return total;
 }
