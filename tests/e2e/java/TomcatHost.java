@@ -7,7 +7,8 @@ import org.apache.catalina.startup.Tomcat;
 public class TomcatHost {
   public static void main(String[] arguments) throws Exception {
     var tomcat = new Tomcat();
-    WeakReference<ClassLoader> loader = deployAndUndeploy(tomcat);
+    WeakReference<ClassLoader> loader = deployAndUndeploy(tomcat, arguments[0]);
+    new File("undeployed").createNewFile();
     while (loader.get() != null) {
       System.gc();
       Thread.sleep(100);
@@ -15,9 +16,10 @@ public class TomcatHost {
     System.exit(0);
   }
 
-  private static WeakReference<ClassLoader> deployAndUndeploy(Tomcat tomcat) throws Exception {
+  private static WeakReference<ClassLoader> deployAndUndeploy(Tomcat tomcat, String listener)
+      throws Exception {
     Context application = tomcat.addContext("/app", new File("app").getAbsolutePath());
-    application.addApplicationListener("WebApplication");
+    application.addApplicationListener(listener);
     tomcat.start();
     var loader = new WeakReference<>(application.getLoader().getClassLoader());
     tomcat.getHost().removeChild(application);

@@ -58,17 +58,30 @@ def test_a_job_keeps_its_lease_and_saves_its_state_after_spring_has_closed_the_b
     cluster.run("lock", "invoices", "--", "true")
 
 
-def test_tomcat_finds_no_leak_after_an_undeploy_and_the_class_loader_is_collected(classes, cluster):
-    bundle = cluster.directory / "app/WEB-INF"
-    for name, files in ("lib", library()), ("classes", [classes / "WebApplication.class"]), ("../../host", [classes / "TomcatHost.class"]):
-        (bundle / name).mkdir(parents=True)
+def deploy_and_undeploy(classes, cluster, listener):
+    """Returns Tomcat's output, once the application's class loader is collected."""
+    for name, files in ("app/WEB-INF/lib", library()), ("app/WEB-INF/classes", classes.glob("Web*")), ("host", classes.glob("TomcatHost*")):
+        (cluster.directory / name).mkdir(parents=True)
         for file in files:
-            shutil.copy(file, bundle / name)
+            shutil.copy(file, cluster.directory / name)
     # With these options, Tomcat also inspects the thread-locals.
     options = [f"--add-opens={package}=ALL-UNNAMED" for package in ("java.base/java.lang", "java.base/java.io", "java.rmi/sun.rmi.transport")]
-    host = start(cluster, java("TomcatHost", ["host", *TOMCAT], *options))
-    assert host.wait(TIMEOUT) == 0
-    assert "\nclosed\n" in host.output() and "memory leak" not in host.output(), host.output()
+    host = start(cluster, [*java("TomcatHost", ["host", *TOMCAT], *options), listener])
+    wait_for(lambda: host.poll() is not None or "Illegal access" in host.output(), "the collection of the class loader")
+    assert host.poll() == 0, host.output()
+    return host.output()
+
+
+def test_tomcat_finds_no_leak_after_an_undeploy(classes, cluster):
+    output = deploy_and_undeploy(classes, cluster, "WebApplication")
+    assert "\nclosed\n" in output and "memory leak" not in output, output
+
+
+def test_a_job_that_outlives_the_undeploy_is_renewed_and_can_write_and_release(classes, cluster):
+    output = deploy_and_undeploy(classes, cluster, "WebJob")
+    assert "Illegal access" not in output, output
+    assert cluster.run("data", "get", "job", "status").strip() == "saved"
+    assert "expired" not in cluster.run("history", "job")
 
 
 def test_a_leader_whose_work_has_called_exit_stops_renewing(classes, cluster):

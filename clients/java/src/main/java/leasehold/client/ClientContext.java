@@ -70,6 +70,9 @@ final class ClientContext {
     waiters.forEach(waiter -> waiter.calls.abort());
     readers.forEach(Runnable::run);
     renewer.claims().forEach(Claim::onClose);
+    if (!own.isEmpty()) {
+      Preloader.run();
+    }
     waiters.forEach(waiter -> runner.await(waiter.ended, deadline.left()));
     var awaited = Set.copyOf(canceller.pending());
     Failure failure = Canceller.awaitAll(awaited, runner, deadline.left());

@@ -4,6 +4,7 @@ import static java.util.concurrent.TimeUnit.NANOSECONDS;
 import static java.util.concurrent.TimeUnit.SECONDS;
 
 import java.lang.System.Logger.Level;
+import java.security.PrivilegedAction;
 import java.util.Collections;
 import java.util.List;
 import java.util.Set;
@@ -156,7 +157,16 @@ final class Threads implements Executor {
   }
 
   /** Returns a daemon that inherits nothing from the current thread. */
+  @SuppressWarnings("removal")
   static Thread create(String name, Runnable task) {
+    // Before Java 24, a thread keeps the class loaders of all code on its creator's stack.
+    PrivilegedAction<Thread> creation = () -> createHere(name, task);
+    return Runtime.version().feature() < 24
+        ? java.security.AccessController.doPrivileged(creation)
+        : creation.run();
+  }
+
+  private static Thread createHere(String name, Runnable task) {
     ThreadGroup root = Thread.currentThread().getThreadGroup();
     while (root.getParent() != null) {
       root = root.getParent();
