@@ -92,7 +92,10 @@ class Oracle:
             claim.lose(check.answered_at)
             return
         expect(check.sent_at < claim.over_at, f"STILL VALID: the lease of {claim} is over, but `check` reports {remaining} ms")
-        if remaining < claim.lease.ttl / 10 - 1:
+        if claim.notice_due_at < check.sent_at and claim.request.id not in self.driver.notices:
+            expect(claim.lease.should_stop(), f"NOT REPORTED: the lease of {claim} has no stop notice, although it is due")
+        # Half of the notice period, because the library may have read its clock a little before the driver.
+        if remaining < claim.lease.ttl / 20:
             claim.notice_due_at = min(claim.notice_due_at, check.answered_at)
 
     def missing_reports(self, claim: Claim) -> list[tuple[str, float]]:

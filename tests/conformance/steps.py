@@ -65,6 +65,9 @@ class Generator:
 
     def episode(self, network: Callable | None, other: Callable | None) -> None:
         witnesses = self.begin_episode()
+        if other == self.suspension:
+            # No step ends this lease, so its loss proves the suspension.
+            witnesses.append(self.add("obtain", ttl=LONG_TTL, is_polled=self.chance(0.5), lock_delay=HOUR))
 
         def during() -> None:
             self.calls(2, 4)
@@ -104,7 +107,7 @@ class Generator:
         if self.chance(0.6):
             options["hold_at_least" if not can_wait and self.chance(0.4) else "lock_delay"] = HOUR
         if self.chance(0.25):
-            options["max_hold"] = self.random.choice([300, LONG_TTL // 4])
+            options["max_hold"] = self.random.choice([300, 300, LONG_TTL // 4])
         return options
 
     def calls(self, least: int, most: int) -> None:
