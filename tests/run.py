@@ -197,7 +197,8 @@ def timed_suites(seed):
     """The suites that check timeouts. They run one at a time."""
 
     def conformance(name, driver, build, tools="", options=""):
-        minimums = {"scenarios": 55 if "--without-shards" in options else 70, "leases": 11_000, "rival_attempts": 200}
+        minimums = {"scenarios": 69 if "--without-shards" in options else 84, "leases": 11_000, "rival_attempts": 200}
+        minimums |= {"sequences": 3, "faults": 20, "losses": 15, "refusals": 10}
         command = f"tests/conformance/run.py {options} JSON -- {driver}"
         return Suite(f"conformance-{name}", command, None, minimums, gate=True, tools=tools, needs=(build,))
 
@@ -207,6 +208,7 @@ def timed_suites(seed):
     shards = (
         f"tests/conformance/shards.py target/debug/examples/conformance-driver target/go-driver '{drivers}/blocking.py' '{drivers}/asynchronous.py'"
     )
+    six_drivers = ["target/debug/examples/conformance-driver", "target/go-driver", f"{drivers}/blocking.py", f"{drivers}/asynchronous.py", java, node]
     return [
         conformance("rust", "target/debug/examples/conformance-driver", RUST_DRIVER),
         conformance("go", "target/go-driver", GO_DRIVER, "go"),
@@ -215,6 +217,13 @@ def timed_suites(seed):
         # A JVM needs a second of CPU time to start, and more for its first TLS handshakes.
         conformance("java", java, JARS, "java", "--without-shards --jobs 8"),
         conformance("node", node, NPM_PACKAGE, "node", "--without-shards"),
+        Suite(
+            "generated-sequences",
+            None,
+            " && ".join(f"tests/conformance/run.py --seeds {seed}..{seed + 20} --jobs 5 -- {driver}" for driver in six_drivers),
+            tools="go java node",
+            needs=(RUST_DRIVER, GO_DRIVER, WHEEL, JARS, NPM_PACKAGE),
+        ),
         Suite(
             "counter",
             f"tests/conformance/counter.py target/debug/examples/conformance-driver target/go-driver '{drivers}/blocking.py' {java} '{node}'",
@@ -232,7 +241,8 @@ def timed_suites(seed):
             tools="go",
             needs=(RUST_DRIVER, GO_DRIVER, WHEEL),
         ),
-        Suite("conformance-mutations", "tests/conformance/mutations.py", None, {"planted_bugs_noticed": 63}, tools="go", needs=(GO_DRIVER,)),
+        Suite("conformance-mutations", "tests/conformance/mutations.py", None, {"planted_bugs_noticed": 83}, tools="go", needs=(GO_DRIVER,)),
+        Suite("sequence-mutations", "tests/conformance/sequence_mutations.py", None, {"planted_bugs_noticed": 8}, tools="java node", needs=(JARS,)),
         # As on a Mac, `sh` is bash. `grep` fails if the filters match no tests.
         Suite(
             "portable",
@@ -276,7 +286,13 @@ def waiting_suites(seed):
         Suite("go", 'clients/go/test "$LEASEHOLD_BINARY"', gate=True, tools="go", needs=(GO_DRIVER,)),
         Suite("java", 'clients/java/test "$LEASEHOLD_BINARY"', gate=True, tools="java openssl", needs=(JARS,)),
         Suite("node", 'clients/node/test "$LEASEHOLD_BINARY"', gate=True, tools="node", needs=(NPM_PACKAGE,)),
-        Suite("library-guides", "pytest tests/e2e/test_library_guides.py", gate=True, tools="java node postgresql", needs=(JARS, NPM_PACKAGE)),
+        Suite(
+            "library-guides",
+            "pytest tests/e2e/test_library_guides.py tests/e2e/java",
+            gate=True,
+            tools="java node postgresql",
+            needs=(JARS, NPM_PACKAGE),
+        ),
         Suite("monitoring", "pytest tests/e2e/monitoring", tools="prometheus"),
         chaos("power-cuts", "power", f"power --seed {seed}", {"power_cuts": 100, "controls_that_lost_something": 2}),
         Suite("compose", "pytest tests/e2e/test_compose.py", tools="docker compose", needs=("deploy/build-image.sh",)),
