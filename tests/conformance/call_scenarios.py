@@ -79,7 +79,8 @@ def the_lock_delay_of_an_unused_grant_is_an_outage_until_another_client_holds_th
 @scenario(75)
 def a_pending_cancel_is_waited_for_and_is_an_outage_without_its_confirmation(testbed):
     driver, recording = testbed.connected_driver(timeout=SHORT_TIMEOUT), testbed.record_until("job")
-    lease, dropped = driver.acquire("job", HOUR), []
+    # A shared lease can be ended only by its request id, which the relay looks for.
+    lease, dropped = driver.acquire("job", HOUR, shared=True), []
     testbed.stays_held(0, lease)
     request_id = request_id_in(recording())
 

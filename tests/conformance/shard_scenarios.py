@@ -109,8 +109,9 @@ def work_saves_after_notice_and_callers_find_the_next_owner(testbed):
     expect(not testbed.cluster.call("List").get("resources"), "the workers have left, but a claim or lock-delay remains")
     expect(all(work.has_saved for work in group.work()), "work could not save after its notice")
     wait_for(lambda: driver.leaders[-1] == (0, None), "the observer to yield no owner")
-    tokens = {work.token for work in group.work() if work.shard == 1} | {0}
-    expect(all(token in tokens for token, _ in driver.leaders), f"the observer follows another slot: {driver.leaders}")
+    # The observer may also see a grant that a worker has released unused.
+    others = {work.token for work in group.work() if work.shard != 1}
+    expect(not any(token in others for token, _ in driver.leaders), f"the observer follows another slot: {driver.leaders}")
 
 
 @scenario(40)
