@@ -82,7 +82,7 @@ func run[T any](ctx context.Context, c *cluster, call *call) (*attempt[T], error
 			if a.failure == nil || r.isFinal(a) {
 				return r.onResponse(a)
 			}
-			if a != r.latest || ctx.Err() != nil {
+			if r.recordPoll(a); a != r.latest || ctx.Err() != nil {
 				continue // The timeout of an earlier attempt has already caused a retry.
 			} else if call.interval > 0 {
 				next, err = r.onPollEnd(ctx, a)

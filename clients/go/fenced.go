@@ -206,7 +206,11 @@ func (f *FencedStore) reportLoss(err error) {
 	}
 }
 
-func (f *FencedStore) request() storeRequest { return f.grant().request() }
+func (f *FencedStore) request() storeRequest {
+	request := f.grant().request()
+	request.isUnderLease = f.lease != nil
+	return request
+}
 
 func (f *FencedStore) writeRequest(mutations ...Mutation) (storeRequest, error) {
 	request := f.request()

@@ -212,9 +212,10 @@ func TestTheNextCandidateTakesOverAndTheOldLeaderCampaignsAgain(t *testing.T) {
 
 func TestWorkThatClosesTheClientKeepsItsLeaseUntilItReturns(t *testing.T) {
 	client, resource := begin(t)
-	rival := connect(t, leasehold.Config{})
+	rival, store := connect(t, leasehold.Config{}), openStore(t)
 	err := client.Do(t.Context(), resource, delayed, func(ctx context.Context, lease *leasehold.Lease) error {
-		must(t, errors.Join(client.Close(), lease.Check()))
+		must(t, errors.Join(store.Close(), client.Close(), lease.Check()))
+		must(t, errorOf(store.Fenced(lease).Put(context.WithoutCancel(ctx), "state", nil)))
 		fails(t, context.Cause(ctx), "STOP_NOTICE", "the client was closed")
 		fails(t, errorOf(rival.Acquire(t.Context(), resource, leasehold.Options{})), "HELD")
 		return nil

@@ -328,6 +328,31 @@ func keepPoll(r *http.Request) (*http.Response, error) {
 	}
 }
 
+func TestAQueuedWaiterOutlastsTheLimitOfWaitingCallsAfterALatePoll(t *testing.T) {
+	inFakeTime(t, func(t *testing.T) {
+		var polls atomic.Int64
+		began := time.Now()
+		client := connectTo(t, leasehold.Config{Timeout: 10 * time.Second}, func(_ int, method string, r *http.Request) (*http.Response, error) {
+			switch {
+			case method != "Acquire" || time.Since(began) > time.Minute:
+				return respond(false)
+			case polls.Add(1) == 1:
+				time.Sleep(1500 * time.Millisecond)
+				return keepPoll(r)
+			}
+			return jsonResponse(http.StatusTooManyRequests,
+				object{"reason": "QUEUE_FULL", "metadata": object{"applied": "no", "name": "waiting_calls_max"}}), nil
+		})
+		go func() {
+			time.Sleep(time.Second)
+			if _, err := client.Acquire(t.Context(), "new", leasehold.Options{Wait: leasehold.Forever}); reasonOf(err) != "QUEUE_FULL" {
+				t.Errorf("the new waiter has ended with %v", err)
+			}
+		}()
+		acquire(t, client, "queued", leasehold.Options{Wait: leasehold.Forever})
+	})
+}
+
 func TestAWaiterStaysAtTheOnlyWorkingNodeWithOnePoll(t *testing.T) {
 	for _, others := range []string{"close at once", "close late", "refuse the token"} {
 		inFakeTime(t, func(t *testing.T) {

@@ -27,7 +27,6 @@ func (r *retrier[T]) pollTimeout() time.Duration {
 // onPollEnd handles the latest poll, which has ended without a definite response.
 func (r *retrier[T]) onPollEnd(ctx context.Context, a *attempt[T]) (time.Duration, error) {
 	n, failure := a.link.node, a.failure
-	r.wasQueued = r.wasQueued || failure.mayBeApplied()
 	// An early timeout comes from a proxy. After a pause of this process, a late one can be the client's own.
 	if took := time.Since(a.began); failure.isTimeout && a.limit/2 <= took && took < a.limit+a.grace {
 		if r.faults.count > 0 {
@@ -40,13 +39,24 @@ func (r *retrier[T]) onPollEnd(ctx context.Context, a *attempt[T]) (time.Duratio
 	next, err := r.onFault(ctx, n, failure)
 	switch {
 	case !failure.isWaitLimit():
-	case !r.wasQueued && r.cluster.hasOnly(r.faults.nodes):
+	case r.hasNoRoom():
 		// Retries would queue the new waiters in a random order, and could take the room of a queued one.
 		return 0, failure
 	case r.wasQueued && time.Since(r.faults.since) > pollGrace:
 		r.cluster.warn(failure) // Grants skip the claim soon.
 	}
 	return next, err
+}
+
+// recordPoll records the failure of any poll. A node that ends a poll without refusing it has probably queued the claim.
+func (r *retrier[T]) recordPoll(a *attempt[T]) {
+	r.wasQueued = r.wasQueued || a.failure.mayBeApplied() && time.Since(a.began) < a.limit+a.grace
+}
+
+// hasNoRoom reports whether a refusal at the limit ends a new waiter. If a poll has had no response, the claim may be
+// queued, so the waiter first retries for most of the request timeout.
+func (r *retrier[T]) hasNoRoom() bool {
+	return !r.wasQueued && (r.unsettled == 0 && r.cluster.hasOnly(r.faults.nodes) || time.Since(r.first.began) > r.cluster.timeout*4/5)
 }
 
 // onSilentPoll records that the latest poll has outlasted its timeout. That poll stays open a little longer, because the

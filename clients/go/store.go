@@ -3,6 +3,7 @@ package leasehold
 import (
 	"cmp"
 	"context"
+	"sync"
 	"time"
 )
 
@@ -11,8 +12,14 @@ import (
 // lease. It is safe for concurrent use.
 type Store struct {
 	config Config
-	stores *cluster
 	queues *writeQueues // for the writes without a sequence number
+
+	open      context.Context // ends with Close
+	beginStop context.CancelFunc
+
+	mu     sync.Mutex
+	stores *cluster // nil after Close, except during a call under a lease
+	calls  int      // the calls that use stores
 }
 
 // An Entry is a key with its value. The zero Entry stands for a key that does not exist.
@@ -33,14 +40,41 @@ func NewStore(config Config) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Store{config, stores, &writeQueues{byName: map[queueName]*writeQueue{}}}, nil
+	s := &Store{config: config, stores: stores, queues: &writeQueues{byName: map[queueName]*writeQueue{}}}
+	s.open, s.beginStop = context.WithCancel(context.Background())
+	return s, nil
 }
 
-// Close ends the connections, and makes all calls fail with [ErrClosed]. It always returns nil.
+// Close ends the connections, and makes calls fail with [ErrClosed]. The handles of [Store.Fenced] still work, because the
+// work under a lease may have to save its state. Each of their calls then has its own connection. Close always returns nil.
 func (s *Store) Close() error {
-	s.stores.close()
+	s.beginStop()
+	s.addCalls(0)
 	s.config.logs.flush()
 	return nil
+}
+
+// connect returns the stores for one call. After that call, the caller must use addCalls(-1).
+func (s *Store) connect() (stores *cluster, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.stores == nil {
+		if s.stores, err = newCluster(storeService, s.config.Stores, "", s.config); err != nil {
+			return nil, err
+		}
+	}
+	s.calls++
+	return s.stores, nil
+}
+
+// addCalls changes the number of calls, and ends the connections if the store is closed and has no call.
+func (s *Store) addCalls(change int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.calls += change; s.calls == 0 && s.open.Err() != nil && s.stores != nil {
+		s.stores.close()
+		s.stores = nil
+	}
 }
 
 // Get reads a key. A missing key is not an error: its [Entry.Version] is 0.
@@ -136,14 +170,26 @@ func (s *Store) send(ctx context.Context, call *call, request storeRequest) (sto
 	); err != nil {
 		return storeResponse{}, err
 	}
-	ctx, unbind := bind(ctx, s.stores.ctx)
+	open := s.open
+	if request.isUnderLease {
+		open = context.Background()
+	}
+	ctx, unbind := bind(ctx, open)
 	defer unbind()
+	if ctx.Err() != nil {
+		return storeResponse{}, interrupted(ctx, nil)
+	}
+	stores, err := s.connect()
+	if err != nil {
+		return storeResponse{}, err
+	}
+	defer s.addCalls(-1)
 	request.ClusterID = cmp.Or(request.ClusterID, s.config.ClusterID)
 	call.request = func() any {
-		request.DatabaseID = s.stores.currentID()
+		request.DatabaseID = stores.currentID()
 		return request
 	}
-	answer, err := runWhenReady[storeResponse](ctx, s.stores, call)
+	answer, err := runWhenReady[storeResponse](ctx, stores, call)
 	if err != nil {
 		return storeResponse{}, err
 	}

@@ -203,6 +203,8 @@ type storeRequest struct {
 	// UnchangedSince is a decimal revision, and is set in each write without a sequence number.
 	UnchangedSince string `json:"unchangedSince,omitempty"`
 	listRequest
+
+	isUnderLease bool // not sent; such a request also works after Store.Close
 }
 
 type storeResponse struct {
