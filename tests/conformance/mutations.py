@@ -8,17 +8,12 @@ A bug counts only if the driver builds with it, and its scenario fails with the 
 compiler. The sources are not changed.
 """
 
-import argparse
 import json
 import os
-import sys
-import threading
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import NamedTuple
 
 import testkit
-from testkit import Failure
+from planting import Bug, main
 
 HERE = Path(__file__).resolve().parent
 LIBRARY = HERE.parents[1] / "clients" / "go"
@@ -26,19 +21,6 @@ LIBRARY = HERE.parents[1] / "clients" / "go"
 GO = {"CC": "gcc"} | os.environ | {"CGO_ENABLED": "1", "GOFLAGS": "-race", "GOPROXY": "off", "GOTOOLCHAIN": "local"}
 # Used instead of a rule number for the rules of docs/shards.md.
 SHARDS = "S"
-
-
-class Bug(NamedTuple):
-    """`text` occurs in `file` exactly once. `rule` is a number of the rules in docs/http.md, or SHARDS."""
-
-    name: str
-    rule: int | str
-    scenario: int
-    expected_failure: str
-    file: str
-    text: str
-    replacement: str
-
 
 BUGS = [
     Bug(
@@ -82,9 +64,17 @@ BUGS = [
         "\t\treturn request\n",
         "\t\trequest.RequestID = newRequestID(); return request\n",
     ),
-    Bug("waits-at-one-node", 4, 12, "for the answer to", "call.go", "if r.latest != nil {", "if r.latest != nil && r.interval == 0 {"),
+    Bug("waits-at-one-node", 4, 12, "for the answer to", "call.go", "r.send(ctx, link.node)", "r.send(ctx, nil)"),
     Bug("reports-wait-over-as-ended", 5, 4, "must fail with WAIT_OVER", "acquire.go", '"wait over"', '"never"'),
-    Bug("gives-up-after-expiry", 5, 9, "must succeed, but got {'error': 'ENDED'", "acquire.go", '== "HELD":', '== "HELD" || hasExpired:'),
+    Bug(
+        "gives-up-after-expiry",
+        5,
+        9,
+        "must succeed, but got {'error': 'ENDED'",
+        "acquire.go",
+        "case hasExpired && left > 0:",
+        "case hasExpired: return nil, err; case false:",
+    ),
     Bug("returns-aged-grant", 6, 8, "the lease was returned with", "acquire.go", "least := lease.ttl / 2", "least := lease.ttl * 0"),
     Bug(
         "ignores-token-of-renewal",
@@ -124,9 +114,9 @@ BUGS = [
         "succeeds while the rival holds",
         "lease.go",
         "how ending) error {\n",
-        "how ending) error {\n_ = l.client.cancel(cancelRequest{RequestID: l.requestID}, l.ttl).wait(ctx)\n",
+        "how ending) error {\n_ = l.client.cancel(ownClaim{}, cancelRequest{RequestID: l.requestID}).wait(ctx)\n",
     ),
-    Bug("work-stopped-after-loss", 10, 19, "'lost' must have 1 lock-delays", "lease.go", "(now), byLoss)", "(now), byRelease)"),
+    Bug("work-stopped-after-loss", 10, 19, "must fail with UNAVAILABLE", "lease.go", "(now), byLoss)", "(now), byRelease)"),
     Bug("no-notice", 2, 26, "notice for 'early'", "lease.go", "left <= l.noticePeriod || ", ""),
     Bug(
         "no-renewal-after-notice",
@@ -138,11 +128,11 @@ BUGS = [
         "case l.remaining(now) == 0 || l.notice != nil:",
     ),
     Bug("context-without-clock", 2, 27, "no notice after a suspension", "context.go", "Err() error {\n\treadClocks(c)\n", "Err() error {\n"),
-    Bug("release-hides-loss", 9, 28, "must fail with LOST", "client.go", " || c.wasEndedByOthers(request.RequestID, deadline)", ""),
+    Bug("release-hides-loss", 9, 28, "must fail with LOST", "client.go", " || c.wasEndedByOthers(pending.request.RequestID, deadline)", ""),
     Bug("retried-release-is-loss", 9, 28, "must succeed, but got {'error': 'LOST'", "client.go", "cancel.unsettled == 1", "true"),
     Bug("renews-after-max-hold", 7, 29, "the event that 'hangs' is lost", "renew.go", "case l.renewUntil.Remaining(now) == 0:", "case false:"),
-    Bug("late-waiter-gives-up", 5, 30, "queueLength = 1", "acquire.go", "case hasExpired && overdue < c.config.Timeout:", "case false:"),
-    Bug("wait-names-no-holder", 5, 31, "the holder's name in the error", "acquire.go", "state.Lease != nil {", "false {"),
+    Bug("late-waiter-gives-up", 5, 30, "queueLength = 1", "acquire.go", 'c.warnAboutLostPlace(resource, "its claim has expired")', "return nil, err"),
+    Bug("wait-names-no-holder", 5, 31, "the holder's name in the error", "held.go", "state.Lease != nil {", "false {"),
     Bug("release-skips-hold-at-least", 10, 32, "must fail with IN_LOCK_DELAY", "lease.go", " && l.options.HoldAtLeast == 0", ""),
     Bug("keeps-part-of-set", 8, 33, "the list must be", "set.go", "return leases, err", "return nil, err"),
     Bug(
@@ -155,7 +145,7 @@ BUGS = [
         "w.publish(observation{err: failure})",
     ),
     Bug("read-counts-as-watch", 3, 35, "the observer without a watch", "watch.go", "if hasWorked {", "if true {"),
-    Bug("closes-polls-early", 4, 5, "a healthy waiter was marked", "node.go", "limit+limit/4", "limit/3"),
+    Bug("closes-polls-early", 4, 5, "a healthy waiter was marked", "node.go", "limit+max(limit/4, grace)", "limit*2/3"),
     Bug("notice-counts-as-finished", 10, 58, "must say abandoned", "lease.go", " && (l.notice == nil || l.wasAskedToStop)", ""),
     Bug("hand-over-counts-as-abandoned", 10, 58, "must say released", "lease.go", " || l.wasAskedToStop)", ")"),
     Bug("ignores-stale-token", 12, 65, "succeeds after the store has refused", "fenced.go", "f.lease.loseToken(refusal)", ""),
@@ -182,12 +172,49 @@ BUGS = [
         "slices.Contains(faultCodes, w.Code)",
         'slices.Contains(faultCodes, "")',
     ),
-    Bug("close-is-loss", 15, 56, "must have 0 lines with 'lease lost'", "client.go", 'closed", byAbandon', 'closed", byLoss'),
+    Bug(
+        "close-gives-no-notice", 15, 56, "the stop notice at `close`", "close.go", "l.giveNotice(closedReason, slog.LevelWarn)", "_ = slog.LevelWarn"
+    ),
     Bug("loss-names-no-node", 15, 57, "127.0.0", "explain.go", 'text += "; " + failure.Message', 'text += "; " + failure.Reason'),
     Bug("counts-no-failed-renewal", 15, 59, "the count of a renewal without a response", "explain.go", "s.FailedRenewals++", ""),
     Bug("waits-silently", 15, 60, "the hint in the log", "cluster.go", "time.Since(c.warnedAt) > time.Minute", "false"),
-    Bug("takes-silence-for-a-wait", 15, 61, "a warning with the node's address", "call.go", "link.node.isSilent()", "false"),
+    Bug("takes-silence-for-a-wait", 15, 61, "a warning with the node's address", "poll.go", "r.warnAboutLongOutage()", ""),
     Bug("prints-secret", 16, 60, "the error shows a secret", "credentials.go", "!looksLikePath(f.path)", "false"),
+    Bug("trusts-slewed-clock", 1, 81, "TWO HOLDERS", "internal/clock/clock.go", "return max(monotonic, s.Raw-earlier.Raw)", "return monotonic*11/12"),
+    Bug("accepts-two-clusters", 3, 78, "must fail with OTHER_CLUSTER", "cluster.go", 'found != "" && found != expected {', "false {"),
+    Bug("restore-ends-waiter", 3, 79, "the waiter has ended with", "acquire.go", "waitsOutConflict: waits, ", ""),
+    Bug(
+        "store-restore-is-final",
+        3,
+        80,
+        "for the answer to",
+        "cluster.go",
+        " && !c.isPinned && c.leases",
+        " && c.service == leaseService && !c.isPinned && c.leases",
+    ),
+    Bug("overlaps-polls", 4, 72, "two waiting calls", "call.go", "r.timeout = a.limit + pollGrace", "r.timeout = a.limit; a.limit *= 2"),
+    Bug("loses-place-silently", 4, 30, "has lost its place", "acquire.go", 'c.warnAboutLostPlace(resource, "its claim has expired")', ""),
+    Bug("renewer-stops-at-fault", 17, 82, "notice", "renew.go", "c.cluster.surveySoon()", "c.cluster.stop()"),
+    Bug("close-frees-resource", 18, 73, "`close` has ended", "close.go", "case !l.isInUse || l.options.isMembership:", "case true:"),
+    Bug("close-stops-renewals", 18, 73, "'working' is lost", "renew.go", "<-c.cluster.ctx.Done()", "<-c.open.Done()"),
+    Bug("renews-for-ever-after-close", 18, 73, "the event that 'forgotten' is lost", "close.go", "if l.options.MaxHold == 0 {", "if false {"),
+    Bug("unused-grant-is-held", 19, 74, "must fail with UNAVAILABLE", "remnants.go", "if claim.delay == 0 {", "if true {"),
+    Bug("own-delay-hides-holder", 19, 74, "must fail with HELD", "held.go", 'refusal.Reason != "HELD" && ', ""),
+    Bug("pending-cancel-is-held", 19, 75, "must fail with UNAVAILABLE", "held.go", "if !isValid {", "if false {"),
+    Bug("deadline-for-each-step", 20, 76, "must end within", "set.go", "WithDeadline(ctx, deadline)", "WithTimeout(ctx, c.config.Timeout)"),
+    Bug("plain-read-is-not-fenced", 21, 71, "the previous holder has written", "renew.go", "processLeases.add(lease)", ""),
+    Bug("refusal-ends-plain-read", 21, 71, "must succeed", "store.go", " || failure.isFault()", " || failure != nil"),
+    Bug("waits-for-itself-silently", 22, 77, "is not reentrant", "acquire.go", "options.Wait > 0 && options.Slots == 0", "false"),
+    Bug("reconnect-needs-resolver", 23, 83, "a new connection", "node.go", '"tcp", n.address', '"tcp", n.name'),
+    Bug(
+        "never-looks-up-again",
+        23,
+        84,
+        "the new address",
+        "survey.go",
+        "name.lookups == 0 || began.Sub(name.lookupAt) >= lookupHedge",
+        "name.nodes == nil",
+    ),
     Bug("no-damping", SHARDS, 36, "before four ttls", "roster.go", " && !r.dampedUntil[other].After(now)", ""),
     Bug("ignores-capacity", SHARDS, 45, "to take over", "roster.go", "[]int{n.atMost, n.capacity}", "[]int{n.atMost}"),
     Bug("hides-full-quota", SHARDS, 46, "the lower capacity", "shards.go", "w.send(shardEvent{kind: claimRefused})", ""),
@@ -212,7 +239,7 @@ BUGS = [
     ),
     Bug("backoff-stays", SHARDS, 41, "the backoffs must be", "failures.go", "min(2*last.length,", "min(last.length,"),
     Bug("releases-failed-work", SHARDS, 41, "lockDelayCount = 1", "balancer.go", "b.endLease(token, false)", "b.endLease(token, true)"),
-    Bug("no-stop-timeout", SHARDS, 62, "the shares [1, 1]", "lease.go", "if stopTimeout < l.renewUntil.Remaining(now) {", "if false {"),
+    Bug("no-stop-timeout", SHARDS, 62, "the shares [1, 1]", "lease.go", "limitRenewals(now, stopTimeout,", "limitRenewals(now, never,"),
     Bug("refusal-ends-worker", SHARDS, 63, "the stats", "shards.go", " || w.hasJoined.Load()", ""),
     Bug("hides-unowned-shards", SHARDS, 64, "the stats", "shards.go", "if actions.countOwners {", "if false {"),
     Bug(
@@ -236,60 +263,15 @@ BUGS = [
     Bug("ignores-at-most", SHARDS, 44, "the shares [2]", "roster.go", "[]int{n.atMost, n.capacity}", "[]int{n.capacity}"),
 ]
 
-# Only one build runs at a time, to leave CPU time for the running scenarios.
-_building = threading.Lock()
-
 
 def build(bug, directory):
-    """Returns the driver with the bug."""
-    source, changed, overlay = LIBRARY / bug.file, directory / f"{bug.name}.go", directory / f"{bug.name}.json"
-    if (count := source.read_text().count(bug.text)) != 1:
-        raise Failure(f"{bug.name}: {bug.text!r} occurs {count} times in {source}, expected once")
-    changed.write_text(source.read_text().replace(bug.text, bug.replacement))
-    overlay.write_text(json.dumps({"Replace": {str(source): str(changed)}}))
-    with _building:
-        testkit.run(
-            "go",
-            "build",
-            "-overlay",
-            overlay,
-            "-buildvcs=false",
-            "-ldflags=-s -w",
-            "-o",
-            directory / bug.name,
-            "./internal/driver",
-            cwd=LIBRARY,
-            env=GO,
-        )
-    return directory / bug.name
-
-
-def is_bug_detected(bug, directory, leasehold):
-    done = testkit.attempt(sys.executable, HERE / "run.py", "--leasehold", leasehold, "--only", bug.scenario, "--", build(bug, directory))
-    noticed = done.returncode != 0 and bug.expected_failure in done.stdout
-    line = f"{'noticed' if noticed else 'MISSED '}  rule {bug.rule:>2}  scenario {bug.scenario:2}  {bug.name}\n"
-    print(line if noticed else f"{line}expected {bug.expected_failure!r} in:\n{done.stdout}{done.stderr}", end="", flush=True)
-    return noticed
-
-
-def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("names", nargs="*", metavar="BUG", help="plant only these bugs")
-    parser.add_argument("--leasehold", default=testkit.LEASEHOLD, metavar="BINARY", help="by default $LEASEHOLD_BINARY, or the release build")
-    parser.add_argument("--json", type=Path, metavar="FILE", help="write the figures to this file")
-    options = parser.parse_args()
-    known = [bug.name for bug in BUGS]
-    if unknown := set(options.names) - set(known):
-        parser.error(f"there is no bug {min(unknown)}; the bugs are {', '.join(known)}")
-    bugs = [bug for bug in BUGS if bug.name in (options.names or known)]
-    with testkit.temporary_directory() as directory, ThreadPoolExecutor(len(bugs)) as pool:
-        noticed = sum(pool.map(lambda bug: is_bug_detected(bug, directory, options.leasehold), bugs))
-    if options.json:
-        options.json.write_text(json.dumps({"planted_bugs_noticed": noticed}))
-    print(f"{noticed} of {len(bugs)} planted bugs were noticed")
-    if noticed < len(bugs):
-        raise Failure("a scenario has missed its bug, or has failed for another reason")
+    """Returns the command of the driver with the bug."""
+    changed, overlay, driver = directory / f"{bug.name}.go", directory / f"{bug.name}.json", directory / bug.name
+    changed.write_text(bug.applied_to(LIBRARY))
+    overlay.write_text(json.dumps({"Replace": {str(LIBRARY / bug.file): str(changed)}}))
+    testkit.run("go", "build", "-overlay", overlay, "-buildvcs=false", "-ldflags=-s -w", "-o", driver, "./internal/driver", cwd=LIBRARY, env=GO)
+    return [driver]
 
 
 if __name__ == "__main__":
-    testkit.run_script(main)
+    testkit.run_script(lambda: main(__doc__, BUGS, build))
