@@ -131,11 +131,17 @@ final class Claimant {
 
   /** Returns if the holder may have been a claim of this client that has ended since. */
   private void onHeld(HeldException held, Tracker cancels) {
-    boolean isHeldHere = context.own.on(resource).stream().anyMatch(Claim::isValid);
+    var refusal = new Refusal(context.own, resource, options, held);
+    if (held.reason().equals("WAIT_OVER")) {
+      refusal.addState(readState());
+    }
+    // In this order, a lease that another thread ends now is seen as valid, or its Cancel is seen.
+    List<Claim> claims = context.own.on(resource);
+    boolean isHeldHere = claims.stream().anyMatch(Claim::isValid);
     // A valid lease explains the refusal, unless the new one could be held beside it.
     boolean isExplained =
         isHeldHere && (options.slots() == 0 && !options.isShared() || deadline.isOver());
-    if (!isExplained && (hasMetCancel || !cancels.pending().isEmpty())) {
+    if (!isExplained && (hasMetCancel || cancels.hasSeenCancel())) {
       Failure failure =
           Canceller.awaitAll(cancels.pending(), calls, min(deadline.left(), cluster.timeout));
       if (failure == null && !deadline.isOver()) {
@@ -144,11 +150,7 @@ final class Claimant {
       String cause = failure == null ? "" : ": " + failure.message();
       throw outage("an earlier claim of this client may still block " + resource + cause);
     }
-    var refusal = new Refusal(context.own, resource, options, held);
-    if (held.reason().equals("WAIT_OVER")) {
-      refusal.addState(readState());
-    }
-    LeaseholdException error = refusal.explain();
+    LeaseholdException error = refusal.explain(claims, isHeldHere);
     if (isNested) {
       Log.write(Level.WARNING, "a nested acquire has failed: " + error.getMessage());
       Log.flush();
@@ -202,6 +204,7 @@ final class Claimant {
     } catch (RuntimeException | Error e) {
       hasMetCancel = cancels.hasSeenCancel();
       withdraw(key, token, call, e);
+      cancels.restart();
       throw e;
     }
   }

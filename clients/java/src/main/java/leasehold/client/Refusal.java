@@ -41,9 +41,11 @@ final class Refusal {
     }
   }
 
-  LeaseholdException explain() {
-    List<Claim> claims = own.on(resource);
-    if (claims.stream().anyMatch(Claim::isValid)) {
+  /**
+   * {@code claims} are those of this client on the resource. Either one is valid, or all are lost.
+   */
+  LeaseholdException explain(List<Claim> claims, boolean isHeldHere) {
+    if (isHeldHere) {
       metadata.put("same_client", "true");
       message += "; this client already holds it, and leases are not reentrant";
       return new HeldException(reason, message, metadata);
