@@ -10,7 +10,8 @@ import leasehold.client.Failure.Kind;
  * of each attempt. The lock of the current {@link Call} guards it.
  */
 final class Poll {
-  private static final long TIMEOUT_MIN = Clock.SECOND;
+  /** A node reports a missing leader after a second. An earlier timeout would look like a wait. */
+  private static final long TIMEOUT_MIN = 1_500 * Clock.MILLISECOND;
 
   /** The cluster's limit for the ttl of a waiting claim. */
   private static final long WAITING_TTL_MAX = 30 * Clock.SECOND;
