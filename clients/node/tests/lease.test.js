@@ -175,6 +175,16 @@ describe("leases", { concurrency: 4 }, () => {
     assert.ok(isRefused);
   });
 
+  test("a Cancel goes on after all nodes have refused the bearer token", async (_, viaProxy) => {
+    const [proxy, client] = await viaProxy();
+    const first = await client.acquire("a", { ttl: HOUR });
+    const error = { code: "unauthenticated", reason: "NOT_AUTHENTICATED", metadata: { applied: "no" } };
+    proxy.refusal = (request) => (request.includes("workStopped") ? error : undefined);
+    await assert.rejects(first.release(), { reason: "NOT_AUTHENTICATED" });
+    proxy.refusal = undefined;
+    assert.ok((await client.acquire("a")).token > first.token);
+  });
+
   test("a signal ends the wait for the client's own Cancel", async (_, viaProxy) => {
     const [proxy, client] = await viaProxy(Client, { timeout: HOUR });
     const [first, stop] = [await client.acquire("a"), new AbortController()];

@@ -80,7 +80,7 @@ export async function untilRenewed(lease) {
 
 /**
  * A TCP proxy. `edit` gets each response and the number of its connection, from 1. The connection is closed if `edit`
- * returns `null`, or if `drops` returns true for a request.
+ * returns `null`, or if `drops` returns true for a request. If `refusal` returns an error, the proxy answers with it.
  */
 async function startProxy(target) {
   const proxy = { accepted: 0, open: 0, drops: () => false, edit: (response) => response, close: () => server.close() };
@@ -88,7 +88,12 @@ async function startProxy(target) {
     const [number, node] = [++proxy.accepted, connect(Number(target.split(":")[1]), "127.0.0.1")];
     proxy.open++;
     client.on("close", () => proxy.open--);
-    client.on("data", (request) => (proxy.drops(`${request}`) ? client.destroy() : node.write(request)));
+    client.on("data", (request) => {
+      const body = JSON.stringify(proxy.refusal?.(`${request}`));
+      if (body) client.end(`HTTP/1.1 401 \r\nconnection: close\r\ncontent-length: ${body.length}\r\n\r\n${body}`);
+      else if (proxy.drops(`${request}`)) client.destroy();
+      else node.write(request);
+    });
     node.setEncoding("latin1").on("data", async (response) => {
       const edited = await proxy.edit(response, number);
       if (edited === null) client.destroy();
