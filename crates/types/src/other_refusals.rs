@@ -114,7 +114,7 @@ table! {
         } => "WRONG_CLUSTER", FailedPrecondition, OTHER, NOT_APPLIED, NEVER;
         /// The client's store endpoints do not all use the same database.
         ///
-        /// Correct `LEASEHOLD_STORE`. After a restore of the database, restart the client.
+        /// Correct `LEASEHOLD_STORE`.
         #[error("the stores that this client uses do not have the same database, so one store \
                  could accept a token that another has refused as stale; check their addresses")]
         WrongDatabase
