@@ -10,6 +10,7 @@ mod permissions;
 mod proofs;
 mod tenants;
 mod tls;
+mod waiters;
 mod witness;
 
 use std::path::Path;

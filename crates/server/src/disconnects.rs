@@ -5,13 +5,17 @@
 //! decides: it marks the claim only if the claim's last request came on the closed connection. The
 //! mark can still be wrong, because a request can be applied after its own retry on a new
 //! connection. The client then gets the event of the mark, and clears the mark with a request.
+//!
+//! The node learns the revision of a request only after its commit. A mark that waited for this
+//! revision would leave a gap of one commit for a grant. So a mark can also apply after
+//! [`ANY_REQUEST`].
 
 use std::time::Duration;
 
 use leasehold_core::{Answer, Command, Outcome};
 use leasehold_host::CallInfo;
 use leasehold_limits::{NodeLimits, Quota};
-use leasehold_raft::Node;
+use leasehold_raft::{Node, Outcomes};
 use leasehold_types::{ClaimState, RequestId, Revision};
 use tokio_util::sync::CancellationToken;
 
@@ -25,6 +29,9 @@ const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
 /// A waiting claim, and the revision of its last applied request on a connection.
 pub(crate) type Waiter = (RequestId, Revision);
+
+/// The revision of a [`Waiter`] that must be marked, whichever request was its last one.
+pub(crate) const ANY_REQUEST: Revision = Revision(u64::MAX);
 
 /// The waiting claims in the outcome of a request.
 pub(crate) fn waiters_in(outcome: &Outcome) -> impl Iterator<Item = Waiter> {
@@ -46,6 +53,7 @@ pub(crate) fn time_for_next_poll(node: &Node) -> Duration {
 }
 
 /// Proposes the marks of disconnected claims.
+#[derive(Clone)]
 pub(crate) struct Disconnects {
     node: Node,
     stopping: CancellationToken,
@@ -63,6 +71,30 @@ impl Disconnects {
     /// Marks a claim of the closed `call` as disconnected, in the background.
     pub(crate) fn mark(&self, call: &CallInfo, waiter: Waiter) {
         self.mark_when(call, std::future::ready(Some(waiter)));
+    }
+
+    /// Marks a claim whose renewal on the closed `call` has no outcome yet. It is not retried,
+    /// because the client may be using another connection by then.
+    pub(crate) fn mark_once(&self, call: &CallInfo, request: RequestId) {
+        let command = Command::Disconnect { request, last_request: ANY_REQUEST };
+        if !call.is_evicted()
+            && let Err(fault) = self.node.propose(call.source, command)
+        {
+            tracing::debug!(%fault, "the claim of a disconnected client is not marked yet");
+        }
+    }
+
+    /// Withdraws the unary renewal of a closed connection. If it is applied anyway, this marks its
+    /// waiting claims, because it prevents or clears their other marks.
+    pub(crate) fn abandon_renewal(&self, call: &CallInfo, mut renewal: Outcomes) {
+        renewal.withdraw_delayed();
+        let Ok(permit) = self.pending.take(call.source.caller, false, 1) else { return };
+        let (disconnects, call) = (self.clone(), call.clone());
+        self.node.runtime().spawn(Box::pin(async move {
+            let (_, outcome) = renewal.next().await;
+            drop(permit);
+            outcome.iter().flat_map(waiters_in).for_each(|waiter| disconnects.mark(&call, waiter));
+        }));
     }
 
     /// Like [`Self::mark`], as soon as `waiter` yields the claim. The claims of an evicted call are

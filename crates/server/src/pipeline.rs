@@ -16,9 +16,9 @@ use leasehold_access::Permission;
 use leasehold_access::rpcs::{self, Rpc};
 use leasehold_api::Problem;
 use leasehold_core::{Answer, Command, Outcome, Settings};
-use leasehold_host::{Context, Monitor, Protection};
+use leasehold_host::{CallInfo, Context, Monitor, Protection};
 use leasehold_raft::Subscriber;
-use leasehold_raft::{Node, Proposal};
+use leasehold_raft::{Node, Outcomes, Proposal};
 use leasehold_types::{
     AccessRefusal, BadField, ClaimAnswer, ClaimState, ConnectionTag, Fault, HIDDEN_NAME, Holder,
     Name, Refusal, RequestId, ResourceName,
@@ -174,9 +174,14 @@ impl Pipeline {
         max_commit_delay: Duration,
     ) -> Result<Outcome, Problem> {
         let by_token = renewed_by_token(&command);
-        let outcome =
-            self.node.propose_within(context.source(), command, max_commit_delay)?.await?;
-        self.after_log(context, outcome, by_token, 0, |_, _| {}).await
+        let may_renew_waiters = matches!(&command, Command::Renew(it) if !it.requests.is_empty());
+        let outcomes = self.node.outcomes();
+        self.node.propose_into(context.source(), command, max_commit_delay, &outcomes, 0)?;
+        let (disconnects, call) = (&self.disconnects, &context.call);
+        let mut guard = RenewalGuard { disconnects, call, may_renew_waiters, outcomes: None };
+        let (_, outcome) = guard.outcomes.insert(outcomes).next().await;
+        guard.outcomes = None;
+        self.after_log(context, outcome?, by_token, 0, |_, _| {}).await
     }
 
     /// Prepares an outcome for its client by adding proofs and hiding secrets, or returns its
@@ -290,6 +295,26 @@ impl Pipeline {
     /// The id of this node's cluster, as it is sent to clients. Empty before there is one.
     pub(crate) fn cluster_id(&self) -> String {
         self.node.cluster_id().map_or_else(String::new, |id| id.to_string())
+    }
+}
+
+/// Passes a unary renewal to [`Disconnects::abandon_renewal`], if its connection closes before it
+/// has an outcome.
+struct RenewalGuard<'a> {
+    disconnects: &'a Disconnects,
+    call: &'a CallInfo,
+    may_renew_waiters: bool,
+    outcomes: Option<Outcomes>,
+}
+
+impl Drop for RenewalGuard<'_> {
+    fn drop(&mut self) {
+        if let Some(renewal) = self.outcomes.take()
+            && self.may_renew_waiters
+            && self.call.is_disconnected()
+        {
+            self.disconnects.abandon_renewal(self.call, renewal);
+        }
     }
 }
 

@@ -12,6 +12,7 @@
 //! that delay is over, or until a batch leaves for another reason. So routine renewals share log
 //! entries and fsyncs.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use leasehold_core::Command;
@@ -80,6 +81,25 @@ fn fill_batch<I: Instant>(
     }
 }
 
+/// Moves the commands that prevent a grant to the front, because the round-robin order could put a
+/// later release before them. Such a command keeps its position if its claim's acquire is there too.
+fn block_waiters_first<I>(commands: &mut [QueuedCommand<I>]) {
+    let blocked = |queued: &QueuedCommand<I>| match queued.command {
+        Command::Disconnect { request, .. } | Command::Withdraw { request } => Some(request),
+        _ => None,
+    };
+    let mut requests = BTreeSet::from_iter(commands.iter().filter_map(blocked));
+    if requests.is_empty() {
+        return;
+    }
+    for queued in commands.iter() {
+        if let Command::Acquire(acquire) = &queued.command {
+            requests.remove(&acquire.request);
+        }
+    }
+    commands.sort_by_key(|queued| blocked(queued).is_none_or(|it| !requests.contains(&it)));
+}
+
 #[derive(Debug)]
 struct Lanes<I> {
     renewals: CommandLane<I>,
@@ -125,7 +145,9 @@ impl<I: Instant> Lanes<I> {
         self.renewals_due.take_if(|_| self.renewals.is_empty());
         budget.commands += limits.batch_commands_max - commands;
         budget.bytes += limits.batch_bytes_max - bytes;
+        let renewals = batch.len();
         fill_batch(&mut self.others, &mut batch, &mut budget);
+        block_waiters_first(&mut batch[renewals..]);
         batch
     }
 
@@ -386,6 +408,16 @@ mod tests {
         drop(queue);
         assert_eq!(outcomes.next().now_or_never().map(|(number, _)| number), Some(1));
         assert!(outcomes.next().now_or_never().is_none());
+    }
+
+    #[test]
+    fn a_withdrawal_comes_first_in_its_batch_but_stays_behind_its_acquire() {
+        let withdraw = |id| Command::Withdraw { request: RequestId::from_bytes([id; 16]) };
+        let queue = queue(100, 10);
+        for command in [acquire("a"), withdraw(1), withdraw(2)] {
+            put(&queue, command).expect("the queue has room");
+        }
+        assert_eq!(commands(&queue.take(at(0))), [withdraw(2), acquire("a"), withdraw(1)]);
     }
 
     #[test]

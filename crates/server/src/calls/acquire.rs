@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use leasehold_access::rpcs;
+use leasehold_access::{Permission, rpcs};
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::{Problem, lease_from_answer};
 use leasehold_core::{Answer, Command, Outcome};
@@ -11,11 +11,11 @@ use leasehold_host::{CallInfo, Context};
 use leasehold_raft::Proposal;
 use leasehold_types::{
     AccessRefusal, ClaimAnswer, ClaimState, EndReason, Event, EventKind, Fault, LeaseTime,
-    LeaseTtl, Refusal, Renew, Revision,
+    LeaseTtl, Refusal, Renew, RequestId, ResourceName, Revision,
 };
 use tokio::time::Instant;
 
-use crate::disconnects::{self, Waiter};
+use crate::disconnects::{self, ANY_REQUEST, Waiter};
 use crate::hub::Subscriber;
 use crate::pipeline::{Pipeline, unexpected};
 use crate::waiting::WaitOutcome;
@@ -44,13 +44,21 @@ async fn acquire_and_wait(
     timeout: Option<Duration>,
 ) -> Result<pb::AcquireResponse, Problem> {
     let (command, _) = pipeline.before_log(context, request)?;
-    let may_wait = matches!(&command, Command::Acquire(acquire) if !acquire.wait.is_none());
+    let Command::Acquire(acquire) = &command else { return Err(unexpected(&command)) };
+    let (may_wait, resource) = (!acquire.wait.is_none(), acquire.resource.clone());
+    let request = acquire.request;
     let permit = may_wait.then(|| pipeline.admission.permit_waiting(context)).transpose()?;
     let began = pipeline.node.runtime().now();
     let deadline = timeout.and_then(|it| began.checked_add(it - DEADLINE_TOLERANCE.min(it / 10)));
-    let call = context.call.clone();
-    let mut guard = DisconnectGuard { pipeline, call, deadline, proposal: None, waiter: None };
-    let outcome = guard.commit(context, command).await;
+    let mut guard = DisconnectGuard {
+        pipeline,
+        context: context.clone(),
+        resource,
+        deadline,
+        proposal: None,
+        waiter: None,
+    };
+    let outcome = guard.commit(request, command).await;
     // The wait for the resource is not part of the call's latency.
     pipeline.monitor.time(&rpcs::ACQUIRE, pipeline.node.runtime().now() - began);
     let Outcome { answer, at, mut revision, .. } = outcome?;
@@ -76,7 +84,8 @@ async fn acquire_and_wait(
 /// Marks the waiting claim of a call as disconnected, if the call is dropped before its response.
 struct DisconnectGuard<'a> {
     pipeline: &'a Pipeline,
-    call: CallInfo,
+    context: Context,
+    resource: ResourceName,
     /// A call that ends after this time is a finished poll, so another poll probably follows.
     deadline: Option<Instant>,
     /// The call's command, until it has an outcome.
@@ -86,13 +95,22 @@ struct DisconnectGuard<'a> {
 
 impl DisconnectGuard<'_> {
     /// Like [`Pipeline::commit`], but keeps track of the claim.
-    async fn commit(&mut self, context: &Context, command: Command) -> Result<Outcome, Problem> {
-        let proposal = self.pipeline.node.propose(context.source(), command)?;
-        let outcome = self.proposal.insert(proposal).await;
+    async fn commit(&mut self, request: RequestId, command: Command) -> Result<Outcome, Problem> {
+        let Self { pipeline, context, resource, .. } = self;
+        let proposal = self.proposal.insert(pipeline.node.propose(context.source(), command)?);
+        let outcome = loop {
+            tokio::select! {
+                biased;
+                outcome = &mut *proposal => break outcome,
+                () = context.rules_changed() => {
+                    pipeline.block_if_forbidden(context, resource, (request, ANY_REQUEST));
+                }
+            }
+        };
         self.proposal = None;
         let outcome = outcome?;
         self.waiter = disconnects::waiters_in(&outcome).next();
-        self.pipeline.after_log(context, outcome, 0, 0, |_, _| {}).await
+        self.pipeline.after_log(&self.context, outcome, 0, 0, |_, _| {}).await
     }
 }
 
@@ -104,17 +122,36 @@ impl Drop for DisconnectGuard<'_> {
         }
         let node = &self.pipeline.node;
         let is_poll = self.deadline.is_some_and(|deadline| node.runtime().now() >= deadline);
-        let pause = is_poll.then(|| node.runtime().sleep(disconnects::time_for_next_poll(node)));
-        self.pipeline.disconnects.mark_when(&self.call, async move {
+        let pause = is_poll.then(|| {
+            let next_poll = node.runtime().sleep(disconnects::time_for_next_poll(node));
+            (next_poll, forbidden(self.context.clone(), self.resource.clone()))
+        });
+        self.pipeline.disconnects.mark_when(&self.context.call, async move {
             let waiter = match proposal {
                 Some(proposal) => disconnects::waiters_in(&proposal.await.ok()?).next()?,
                 None => waiter?,
             };
-            if let Some(pause) = pause {
-                pause.await;
+            if let Some((next_poll, forbidden)) = pause {
+                tokio::select! {
+                    biased;
+                    () = next_poll => {}
+                    () = forbidden => {}
+                }
             }
             Some(waiter)
         });
+    }
+}
+
+/// Waits until the client has lost its bearer token, or its permission to hold `resource`. The
+/// future does not keep the call's memory and connection.
+fn forbidden(mut context: Context, resource: ResourceName) -> impl Future<Output = ()> {
+    let CallInfo { principal, bearer, source, .. } = context.call;
+    context.call = CallInfo::without_port(principal, bearer, source);
+    async move {
+        while context.may(Permission::Hold, resource.as_str()) {
+            context.rules_changed().await;
+        }
     }
 }
 
@@ -167,7 +204,7 @@ async fn wait_for_grant(
                     Ok(()) => {}
                     // The client may come back with a new bearer token.
                     Err(refusal @ AccessRefusal::NotAuthenticated { .. }) => {
-                        pipeline.disconnects.mark(&context.call, (claim.request, after));
+                        pipeline.disconnects.mark(&context.call, (claim.request, ANY_REQUEST));
                         return Err(refusal.into());
                     }
                     Err(refusal) => {

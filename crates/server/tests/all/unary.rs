@@ -373,6 +373,45 @@ async fn a_closed_call_is_marked_before_a_poll_that_has_reached_its_deadline() {
 }
 
 #[tokio::test]
+async fn the_pending_renewal_of_a_closed_connection_does_not_keep_its_waiter_connected() {
+    use tokio::io::AsyncWriteExt;
+    let cluster = Cluster::start(1).await;
+    let mut client = cluster.lease(0);
+    let rounds = std::sync::atomic::AtomicU8::new(1);
+    // A round fails if a pulse takes the renewal along before the disconnect.
+    eventually("a waiter that is marked", async || {
+        let round = rounds.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        let resource = format!("r{round}");
+        granted(&mut client, acquire_long(&resource)).await;
+        let mut id = vec![0; 16];
+        id[2] = round;
+        let base64 = format!("AAA{}AAAAAAAAAAAAAAAAAA==", char::from(b'A' + round));
+        let claim = pb::AcquireRequest { request_id: id.into(), ..acquire_waiting(&resource) };
+        let mut caller = cluster.lease(0);
+        let call = tokio::spawn(async move { caller.acquire(claim).await });
+        wait_for_queue_length(&client, &resource, 1).await;
+
+        let body = format!(r#"{{"requestIds": ["{base64}"], "maxCommitDelay": "0.25s"}}"#);
+        let request = format!(
+            "POST /leasehold.lease.v1.LeaseService/Renew HTTP/1.1\r\nHost: 127.0.0.1\r\n\
+             Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        let address = ("127.0.0.1", cluster.ports(0)[0]);
+        let mut connection = tokio::net::TcpStream::connect(address).await.unwrap();
+        connection.write_all(request.as_bytes()).await.unwrap();
+        // A new connection needs more round trips than the node needs to read the renewal.
+        cluster.status(0).await;
+        drop(connection);
+        call.abort();
+        let is_marked =
+            async { while !get(&mut client, &resource).await.queue[0].is_disconnected {} };
+        tokio::time::timeout(TTL, is_marked).await.ok()
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn a_non_waiting_retry_attaches_to_the_waiting_claim_with_the_same_request_id() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.lease(0);

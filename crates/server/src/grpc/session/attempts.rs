@@ -3,6 +3,7 @@
 //! Renewals have a separate limit, so that a client that floods its stream with acquires can still
 //! renew what it holds.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use leasehold_access::rpcs::Rpc;
@@ -11,7 +12,7 @@ use leasehold_api::pb::lease::v1::session_response::Message;
 use leasehold_core::{Command, Outcome};
 use leasehold_limits::{Limit, NodeLimits};
 use leasehold_raft::{Node, Outcomes};
-use leasehold_types::{Fault, FencingToken, Source};
+use leasehold_types::{Fault, FencingToken, RequestId, Source};
 use slab::Slab;
 use tokio::time::Instant;
 
@@ -33,6 +34,8 @@ pub(super) struct Attempt {
     pub(super) releases: Option<FencingToken>,
     /// See [`renewed_claim_count`].
     claims: usize,
+    /// The waiting claims that the request renews.
+    waiters: Vec<RequestId>,
 }
 
 /// How many claims a command renews.
@@ -83,7 +86,7 @@ impl Attempts {
         node: &Node,
         source: Source,
         number: u64,
-        (command, max_commit_delay): (Command, Duration),
+        (command, max_commit_delay, waiters): (Command, Duration, Vec<RequestId>),
         encode: Encode,
         counted: (&'static Rpc, Instant),
     ) -> Result<(), Fault> {
@@ -95,7 +98,7 @@ impl Attempts {
         let delay = if has_room { max_commit_delay } else { Duration::ZERO };
         let entry = self.in_flight.vacant_entry();
         node.propose_into(source, command, delay, &self.outcomes, entry.key())?;
-        entry.insert(Attempt { number, encode, counted, by_token, releases, claims });
+        entry.insert(Attempt { number, encode, counted, by_token, releases, claims, waiters });
         self.renewals += usize::from(claims > 0);
         self.claims += claims;
         Ok(())
@@ -104,6 +107,11 @@ impl Attempts {
     /// See [`Outcomes::withdraw_delayed`].
     pub(super) fn withdraw_delayed(&self) {
         self.outcomes.withdraw_delayed();
+    }
+
+    /// The waiting claims whose renewal has no outcome yet.
+    pub(super) fn renewed_waiters(&self) -> BTreeSet<RequestId> {
+        self.in_flight.iter().flat_map(|(_, attempt)| &attempt.waiters).copied().collect()
     }
 
     fn admit(&self, is_renewal: bool) -> Result<(), Fault> {
@@ -159,6 +167,7 @@ mod tests {
             by_token: 0,
             releases: None,
             claims: 0,
+            waiters: Vec::new(),
         });
         assert_eq!(attempts.admit(false), Err(limits.session_attempts_max().exceeded()));
         assert_eq!(attempts.admit(true), Ok(()));

@@ -30,7 +30,7 @@ use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::session_request::Command as Request;
 use leasehold_api::pb::lease::v1::session_response::Message;
 use leasehold_api::{Failure, Problem, duration_from_ms, event_to_wire, id_to_wire, proof_to_wire};
-use leasehold_core::{Answer, Outcome};
+use leasehold_core::{Answer, Command, Outcome};
 use leasehold_host::Context;
 use leasehold_limits::table::BURST_ITEMS;
 use leasehold_limits::{PoolPermit, Quota, QuotaPermit};
@@ -42,7 +42,7 @@ use leasehold_types::{
 use tokio::time::Instant;
 use tonic::{Status, Streaming};
 
-use crate::disconnects;
+use crate::disconnects::{self, ANY_REQUEST};
 use crate::hub::{EventReceiver, Subscriber, is_end};
 use crate::leadership::Cluster;
 use crate::pipeline::{Call, LeaseCommand, Pipeline, encode, latency};
@@ -136,6 +136,8 @@ struct Subscriptions {
     claims: HashMap<RequestId, Subscription>,
     /// Quota permits for the subscriptions, held until the map shrinks.
     permits: Vec<QuotaPermit>,
+    /// Whether a claim has ever waited. Otherwise renewals need no lookups.
+    has_waited: bool,
 }
 
 /// A subscription to the events of one claim.
@@ -171,6 +173,7 @@ impl Subscriptions {
         let followed = self.claims.entry(claim.request).or_default();
         let is_waiting = matches!(claim.state, ClaimState::Waiting { .. });
         followed.is_known |= is_known;
+        self.has_waited |= is_waiting;
         // A renewal is applied before the other commands of its entry, but can be answered later.
         let revision = followed.waits_for.as_ref().map_or(revision, |it| it.1.max(revision));
         followed.waits_for = is_waiting.then(|| (claim.resource.clone(), revision));
@@ -185,6 +188,17 @@ impl Subscriptions {
             self.claims.shrink_to(needed * SUBSCRIPTIONS_PER_PERMIT);
         }
         self.claims.remove(request)
+    }
+
+    /// The waiting claims that `command` renews.
+    fn waiters_renewed_by(&self, command: &Command) -> Vec<RequestId> {
+        let waits = |id: &RequestId| self.claims.get(id).is_some_and(|it| it.waits_for.is_some());
+        match command {
+            Command::Renew(renew) if self.has_waited => {
+                renew.requests.iter().copied().filter(waits).collect()
+            }
+            _ => Vec::new(),
+        }
     }
 
     /// The waiting claims, sorted to keep simulations deterministic.
@@ -224,12 +238,14 @@ impl Session {
                 () = runtime.sleep_until_some(self.backoff.until) => self.backoff.until = None,
                 Ok(()) = self.cluster.changed() => self.welcome(replies).await?,
                 () = self.context.rules_changed() => {
-                    self.block_forbidden();
                     // The client keeps its claims, because it may come back with a new bearer
                     // token.
                     if let Err(revoked) = self.context.authenticate() {
+                        // A renewal that is applied after the mark would clear it.
+                        self.attempts.withdraw_delayed();
                         (self.is_reading, end) = (false, Err(revoked.into()));
                     }
+                    self.block_forbidden();
                 }
                 () = self.pipeline.stopping.cancelled(), if self.is_reading => {
                     self.is_reading = false
@@ -333,15 +349,16 @@ impl Session {
         request: C,
         encode: Encode,
     ) -> Result<(), Problem> {
-        let Self { pipeline, context, attempts, released_tokens, .. } = self;
+        let Self { pipeline, context, attempts, subscriptions, released_tokens, .. } = self;
         let rpc = const { &C::RPC };
         let begun = pipeline.before_log(context, request).and_then(|(command, delay)| {
             let released = token_released_by(&command);
+            let waiters = subscriptions.waiters_renewed_by(&command);
             attempts.begin(
                 &pipeline.node,
                 context.source(),
                 number,
-                (command, delay),
+                (command, delay, waiters),
                 encode,
                 (rpc, now),
             )?;
@@ -430,16 +447,19 @@ impl Session {
 
     /// Blocks the waiting claims for which the client has lost its permission or its bearer token.
     fn block_forbidden(&self) {
-        for (request, (resource, revision)) in self.subscriptions.waiting() {
-            self.pipeline.block_if_forbidden(&self.context, resource, (request, *revision));
+        for (request, (resource, _)) in self.subscriptions.waiting() {
+            self.pipeline.block_if_forbidden(&self.context, resource, (request, ANY_REQUEST));
         }
     }
 
     /// Marks the waiting claims of a client that has disconnected. Then marks the claims of the
     /// requests that are still in flight, because each of these requests would clear the mark.
     async fn mark_waiters(&mut self) {
-        // A delayed renewal would share its entry with the mark, and so prevent that mark.
         self.attempts.withdraw_delayed();
+        // It may be too late to withdraw a renewal, and it would prevent the marks below.
+        for request in self.attempts.renewed_waiters() {
+            self.pipeline.disconnects.mark_once(&self.context.call, request);
+        }
         let mark = |waiter| self.pipeline.disconnects.mark(&self.context.call, waiter);
         for (request, (_, revision)) in self.subscriptions.waiting() {
             mark((request, *revision));
