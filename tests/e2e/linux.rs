@@ -48,3 +48,24 @@ async fn a_command_that_cannot_start_leaves_its_resource_free() {
     assert!(is_free().await, "{output:?}");
     assert!(String::from_utf8_lossy(&output.stderr).contains("was not started"), "{output:?}");
 }
+
+#[tokio::test]
+#[ignore = "needs cgroups: tests/run.py privileged"]
+async fn a_command_has_the_lowest_priority_only_under_a_cpu_quota() {
+    let cluster = Cluster::start(1).await;
+    let script = r#"
+        if [ -d /sys/fs/cgroup/cpu ]; then root=/sys/fs/cgroup/cpu file=cpu.cfs_quota_us
+        else root=/sys/fs/cgroup file=cpu.max; fi
+        parent=$(mktemp -d $root/test.XXXXXX); mkdir $parent/child
+        trap 'rmdir $parent/child $parent' EXIT
+        run() (echo 0 > $parent/child/cgroup.procs; leasehold "$1" r -- sh -c '
+            cut -d " " -f 19 /proc/$PPID/stat /proc/$$/stat')
+        run lock; echo 100000 > $parent/$file; run lock; run elect
+        # Without capabilities, root cannot read this group.
+        chmod 0 $parent; echo -1 > $parent/$file || echo max > $parent/$file
+        leasehold() { setpriv --bounding-set -all leasehold "$@"; }; run lock"#;
+    let output = cluster.program("sh").args(["-ec", script]).output().unwrap();
+    let own = rustix::process::getpriority_process(None).unwrap();
+    let expected = format!("{own}\n{own}\n{own}\n19\n{own}\n19\n{own}\n19");
+    assert_eq!(text(&output), expected, "{output:?}");
+}

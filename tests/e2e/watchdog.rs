@@ -191,12 +191,8 @@ fn a_suspended_process_group_is_killed_when_the_lease_is_lost() {
 }
 
 #[test]
-#[cfg_attr(any(not(target_os = "linux"), feature = "portable"), ignore = "only Linux does this")]
-fn killing_the_watchdog_kills_the_command() {
-    let (watchdog, [shell, child]) = Watchdog::start_job(LONG_TTL);
+fn killing_the_watchdog_kills_the_command_and_its_child_without_the_supervisor() {
+    let (watchdog, pids) = Watchdog::start_job(LONG_TTL);
     watchdog.signal(Signal::KILL);
-    wait_for("the kernel to kill the command", || (!is_running(shell)).then_some(()));
-    // The supervisor must kill the command's child, and here the test is the supervisor.
-    let child = Pid::from_raw(i32::try_from(child).unwrap()).unwrap();
-    kill_process(child, Signal::KILL).unwrap();
+    wait_for("the end of the command", || none_runs(&pids).then_some(()));
 }

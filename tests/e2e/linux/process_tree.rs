@@ -125,6 +125,39 @@ async fn all_descendants_of_a_killed_or_suspended_lock_exit_before_the_next_gran
 }
 
 #[tokio::test]
+async fn no_descendant_outlives_lock_and_its_watchdog_if_both_are_killed() {
+    let cluster = Cluster::start(1).await;
+    // The first step has a group without a leader, no environment and no descriptors.
+    let script = format!(
+        r#"launch new-group env -i sh -c 'sleep 600 <&- >&- 2>&- & echo $!'; {ESCAPING_STEPS}"#
+    );
+    for subcommand in ["lock", "elect", "once"] {
+        let job = Job::start(&cluster, &[subcommand, subcommand], &script, STEPS + 1);
+        assert_eq!(job.running(), job.steps);
+        wait_for_two_searches(job.watchdog);
+        let both = [Pid::from_child(&job.lock), job.watchdog];
+        both.into_iter().for_each(pause);
+        both.into_iter().for_each(|it| kill_process(it, Signal::KILL).unwrap());
+        wait_for("the end of all steps", || job.running().is_empty().then_some(()));
+    }
+}
+
+/// Waits until the watchdog has searched for process groups from start to end. Its second thread
+/// sleeps after each search.
+fn wait_for_two_searches(watchdog: Pid) {
+    let threads = fs::read_dir(format!("/proc/{watchdog}/task")).unwrap().flatten();
+    let mut others = threads.filter(|it| it.file_name() != *watchdog.to_string());
+    let thread = others.next().expect("a thread that searches").path();
+    let sleeps = || {
+        let status = fs::read_to_string(thread.join("status")).unwrap();
+        let count = status.lines().find_map(|it| it.strip_prefix("voluntary_ctxt_switches:"));
+        count.unwrap().trim().parse::<u64>().unwrap()
+    };
+    let before = sleeps();
+    wait_for("two searches", || (sleeps() > before + 2).then_some(()));
+}
+
+#[tokio::test]
 async fn only_daemonized_children_survive_a_normal_command_exit() {
     let cluster = Cluster::start(1).await;
     let script = r#"

@@ -63,10 +63,12 @@ const FAILOVER_TIME: Duration = Duration::from_millis(2_500);
 /// and renews the lease until the process ends. Work that CMD hands to a service, such as Docker or
 /// sshd, is not a descendant. On macOS, `lock` sees and stops only CMD's process group.
 ///
-/// CMD is stopped in time even if either `lock` or its watchdog process is killed or suspended. It
-/// is not stopped if both are killed or suspended, or if the whole machine is suspended. Then only
-/// a store that checks the token prevents late writes. A CMD that uses up its container's CPU quota
-/// can delay its own KILL, because the kernel then throttles `lock` too.
+/// CMD is stopped in time even if `lock` or its watchdog process is killed or suspended. If both are
+/// killed, a helper that runs /bin/sh kills CMD's process groups. CMD is not stopped if the
+/// watchdog is suspended while `lock` is suspended or dead, or if the whole machine is suspended.
+/// Then only a store that checks the token prevents late writes.
+///
+/// Under a CPU quota (cgroup), CMD runs with nice 19, so that it cannot starve `lock`.
 ///
 /// A short --ttl frees the resource sooner after this machine dies. But with less than 6s, a leader
 /// change may stop CMD, because there is too little time to renew at the new leader. `lock` warns

@@ -4,6 +4,9 @@
 //!
 //! If the watchdog dies first, its socket closes, and the command does not start. On Linux, the
 //! kernel also kills a running command when the watchdog dies.
+//!
+//! Under a CPU quota, the command gets the lowest priority. Otherwise its processes could use up
+//! the quota in each period, and delay both the renewals and their own KILL.
 
 use std::ffi::OsString;
 use std::io;
@@ -12,12 +15,16 @@ use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-use rustix::process::{Pid, getpid, getppid};
+use rustix::process::{Pid, getpid, getppid, setpriority_process};
 
 use super::protocol::{receive_descriptor, send_descriptor};
 use crate::exit::{Exit, Failure};
-use crate::os::die_with_parent;
+use crate::os::{die_with_parent, has_cpu_quota};
+use crate::output::say;
 use crate::process::{current_exe_command, report_spawn_error};
+
+/// The nice value of a command under a CPU quota.
+const LOWEST_PRIORITY: i32 = 19;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct GateArgs {
@@ -66,6 +73,14 @@ pub(crate) fn run(args: &GateArgs) -> Result<Exit, Failure> {
     let stdin = receive_descriptor(io::stdin()).map_err(|error| {
         Failure::other(format!("the watchdog process did not start the command: {error}"))
     })?;
+    if has_cpu_quota()
+        && let Err(error) = setpriority_process(None, LOWEST_PRIORITY)
+    {
+        say(&format!(
+            "leasehold: cannot lower the command's priority, so it can delay its own KILL by using \
+             up the CPU quota: {error}"
+        ));
+    }
     let (program, arguments) = args.command.split_first().expect("clap requires one");
     Ok(report_spawn_error(program, &Command::new(program).args(arguments).stdin(stdin).exec()))
 }

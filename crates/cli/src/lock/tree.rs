@@ -46,6 +46,11 @@ impl Tree {
         self.descendants.have_ended(self.group, scope)
     }
 
+    /// Whether the processes cannot be listed. [`Self::has_ended`] then waits for all children.
+    pub(super) fn is_hidden(&self) -> bool {
+        self.descendants.are_hidden()
+    }
+
     /// Sends a signal that ends processes. The caller must repeat KILL until the tree has ended,
     /// because a process can fork meanwhile.
     ///

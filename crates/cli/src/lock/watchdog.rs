@@ -10,9 +10,8 @@
 //! The watchdog ignores signals such as SIGINT and SIGTERM, which an operator may send to all
 //! processes named `leasehold`. `lock` forwards them to the command.
 //!
-//! If `lock` and the watchdog are both killed, the kernel on Linux also kills the command, but not
-//! the children of the command. If both are suspended, the command keeps running. Then only the
-//! fenced store prevents late writes.
+//! If `lock` and the watchdog are both killed, the [`Sentinel`] kills the command. If both are
+//! suspended, the command keeps running. Then only the fenced store prevents late writes.
 
 use std::ffi::OsString;
 use std::io;
@@ -34,6 +33,7 @@ use super::environment;
 use super::gate::Gate;
 use super::protocol::{ToSupervisor, ToWatchdog, is_normal_exit, line, parse, receive_descriptor};
 use super::schedule::{Cause, Schedule, Timing};
+use super::sentinel::Sentinel;
 use super::tree::{Tree, reap};
 use crate::common::duration;
 use crate::exit::{Exit, Failure};
@@ -119,14 +119,19 @@ async fn watch(args: &WatchdogArgs) -> io::Result<()> {
         )));
     };
     let mut sigchld = signal(SignalKind::child())?;
+    let mut sentinel = Sentinel::start()?;
     let descendants = Descendants::excluding_existing();
     let (gate, group) = Gate::spawn(&args.command, stdin)?;
+    if let Some(sentinel) = &mut sentinel {
+        sentinel.arm(group, descendants.clone())?;
+    }
     let timing = args.limits.timing(Duration::from_millis(args.ttl_ms));
     let mut watchdog = Watchdog {
         schedule: Schedule::new(timing, Moment::from(deadline)),
         options: args.limits,
         tree: Tree::new(group, descendants),
         gate: Some(gate),
+        sentinel,
         state: State::AtGate,
         was_interrupted: false,
         writer,
@@ -162,6 +167,7 @@ struct Watchdog {
     tree: Tree,
     /// `None` once the command has been started.
     gate: Option<Gate>,
+    sentinel: Option<Sentinel>,
     state: State,
     /// A signal or a lost lease has interrupted the command, so its exit is not a normal one.
     was_interrupted: bool,
@@ -279,7 +285,11 @@ impl Watchdog {
             self.stop(Cause::MaxRun).await;
         }
         let State::Reaped { status, at } = self.state else { return false };
+        if self.sentinel.is_some() && self.tree.is_hidden() {
+            self.dismiss_sentinel();
+        }
         if self.tree.has_ended(self.scope()) {
+            self.dismiss_sentinel();
             let (stopped, has_daemons) = (self.schedule.cause(), !self.tree.has_ended(Scope::All));
             self.send(&ToSupervisor::Finished { status, stopped, has_daemons }).await;
             return true;
@@ -288,6 +298,12 @@ impl Watchdog {
             self.stop(Cause::CommandExited).await;
         }
         false
+    }
+
+    fn dismiss_sentinel(&mut self) {
+        if let Some(Err(error)) = self.sentinel.take().map(Sentinel::dismiss) {
+            tracing::warn!(%error, "the sentinel process cannot be ended");
+        }
     }
 
     async fn reap(&mut self) {

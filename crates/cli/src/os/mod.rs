@@ -14,4 +14,4 @@ mod portable;
 pub(crate) use portable::*;
 
 mod types;
-pub(crate) use types::{Delivery, Scope};
+pub(crate) use types::{Delivery, Group, Scope};

@@ -10,7 +10,7 @@ use rustix::process::{
     Pid, Signal, kill_process_group, test_kill_process, test_kill_process_group,
 };
 
-use super::types::{Delivery, Scope};
+use super::types::{Delivery, Group, Scope};
 
 /// The path from which this program was started. After an upgrade, it points to the new binary.
 pub(crate) fn own_path() -> io::Result<PathBuf> {
@@ -52,6 +52,11 @@ pub(crate) fn is_in_memory(_directory: &Path) -> bool {
     false
 }
 
+/// Always false, because only Linux has control groups.
+pub(crate) fn has_cpu_quota() -> bool {
+    false
+}
+
 /// Does nothing, because POSIX has no subreapers. The init process reaps the orphans.
 pub(crate) fn adopt_orphans() -> io::Result<()> {
     Ok(())
@@ -67,12 +72,22 @@ pub(crate) fn signal_group(group: Pid, signal: Signal) -> bool {
 
 /// The descendants in `group`, which is the command's process group. A daemon has left that group,
 /// so it is in no [`Scope`].
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Descendants;
 
 impl Descendants {
     pub(crate) fn excluding_existing() -> Self {
         Self
+    }
+
+    /// Always false, because the group can be checked without a list of processes.
+    pub(crate) fn are_hidden(&self) -> bool {
+        false
+    }
+
+    /// Always `None`, because POSIX cannot list the groups of the descendants.
+    pub(crate) fn groups(&self) -> Option<Vec<Group>> {
+        None
     }
 
     /// Whether all processes of the group have ended and were reaped.

@@ -1,11 +1,21 @@
 //! Types shared by the Linux and the portable implementation.
 
+use rustix::process::Pid;
+
 /// A subset of a command's processes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scope {
     All,
     /// All processes except those in a session of their own.
     WithoutDaemons,
+}
+
+/// A process group of a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Group {
+    pub(crate) id: Pid,
+    /// The start time of its leader in `/proc`, if it is known.
+    pub(crate) started: Option<u64>,
 }
 
 /// The result of sending signals to a command's processes.

@@ -1,5 +1,6 @@
 //! The implementation for Linux, which has `/proc`, child subreapers and the parent-death signal.
 
+mod cgroup;
 mod process;
 
 use std::path::{Path, PathBuf};
@@ -11,8 +12,9 @@ use rustix::process::{
     set_parent_process_death_signal, waitid,
 };
 
-use super::types::{Delivery, Scope};
-use process::{Process, descendants};
+use super::types::{Delivery, Group, Scope};
+pub(crate) use cgroup::has_cpu_quota;
+use process::{Process, descendants, groups_of};
 
 /// A path of the running program, even after an upgrade has replaced or deleted its file.
 pub(crate) fn own_path() -> io::Result<PathBuf> {
@@ -70,7 +72,7 @@ fn has_child(which: WaitId<'_>) -> bool {
 }
 
 /// The descendants of this process. In each method, `group` is the command's process group.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Descendants {
     /// Descendants that do not belong to the command.
     excluded: Vec<Process>,
@@ -80,6 +82,16 @@ impl Descendants {
     /// Excludes the descendants that exist now, and their later children.
     pub(crate) fn excluding_existing() -> Self {
         Self { excluded: descendants(&[]).unwrap_or_default() }
+    }
+
+    /// Whether `/proc` has become unreadable. Then each child counts as a process of the command.
+    pub(crate) fn are_hidden(&self) -> bool {
+        !fs::exists("/proc/self/stat").unwrap_or(false)
+    }
+
+    /// The process groups that the descendants have created. `None` if `/proc` cannot tell.
+    pub(crate) fn groups(&self) -> Option<Vec<Group>> {
+        groups_of(&self.list(Scope::All)?)
     }
 
     /// Whether all processes in `scope` have ended and were reaped.

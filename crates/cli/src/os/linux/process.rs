@@ -3,11 +3,16 @@
 //! This module uses pids as `/proc` shows them. They differ from the pids in system calls if
 //! `/proc` belongs to an outer pid namespace.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::fs;
 
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, getpid, kill_process, test_kill_process};
+
+use crate::os::types::Group;
+
+/// The start time of a group whose leader has ended. No process has this start time.
+const NO_LEADER: u64 = u64::MAX;
 
 /// A process, as it was when it was listed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -70,6 +75,24 @@ pub(super) fn descendants(excluded: &[Process]) -> Option<Vec<Process>> {
         }
     }
     Some(found)
+}
+
+/// The groups of `processes`, except those whose leader is a stranger. `None` if `/proc` belongs to
+/// an outer pid namespace.
+pub(super) fn groups_of(processes: &[Process]) -> Option<Vec<Group>> {
+    let ids: HashSet<i32> =
+        processes.iter().map(|it| it.pid.and(Some(it.id))).collect::<Option<_>>()?;
+    let describe = |group: i32| {
+        let started = match Process::read(group) {
+            Some(leader) if !leader.is_zombie && !ids.contains(&group) => return None,
+            Some(leader) => leader.started,
+            None => Some(NO_LEADER),
+        };
+        Some(Group { id: Pid::from_raw(group)?, started })
+    };
+    // For `kill`, the groups 0 and 1 have special meanings.
+    let groups = BTreeSet::from_iter(processes.iter().map(|it| it.group).filter(|id| *id > 1));
+    Some(groups.into_iter().filter_map(describe).collect())
 }
 
 /// The children of all threads of a process. `None` if it has ended or is hidden.
