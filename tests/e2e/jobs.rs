@@ -474,6 +474,7 @@ async fn a_nested_claim_is_refused_only_if_it_would_deadlock() {
         ("lock r --shared", "", "lock r --wait 1h true", 75),
         ("lock r --shared", writer_waits, "lock r --shared --wait 1h true", 75),
         ("lock r --slots 2", "", "lock r --slots 2 leasehold lock r --slots 2 --wait 1h true", 75),
+        ("lock r", "", "lock r --slots 2 --wait 1h true", 1),
         ("lock r --shared", "", "lock r --shared --wait 1h true", 0),
         ("lock r --slots 2", "", "lock r --slots 2 --wait 1h true", 0),
         ("lock r", "", "lock r/part --wait 1h true", 0),
@@ -504,4 +505,42 @@ async fn a_nested_claim_is_refused_only_if_it_would_deadlock() {
     let job = Job::start(&cluster, "lock r --wait 1m", daemon);
     job.line("leasehold: waiting for r, although", 1);
     job.line("daemon", 1);
+}
+
+#[tokio::test]
+async fn an_unanswered_release_ends_with_the_lease_or_after_a_signal() {
+    let cluster = Cluster::start(1).await;
+    let script = "echo pid $$; until [ -e end ]; do sleep 0.05; done; exit 3";
+    let [mut expiring, mut interrupted] = ["a --ttl 6s", "b --ttl 1h"]
+        .map(|lease| Job::start(&cluster, &format!("lock {lease} --timeout 1h"), script));
+    let shells = [&expiring, &interrupted].map(|job| job.line("pid", 1).parse().unwrap());
+    cluster.pause(0);
+    for job in [&expiring, &interrupted] {
+        fs::write(job.directory.path().join("end"), "").unwrap();
+    }
+    wait_for("the end of the jobs", || (!shells.into_iter().any(is_running)).then_some(()));
+    // The first signals may still be forwarded.
+    wait_for("the end of lock", || {
+        interrupted.signal(Signal::INT);
+        interrupted.process.try_wait().unwrap()
+    });
+    assert_eq!(interrupted.status(), Some(3));
+    assert!(interrupted.log().contains("SIGINT interrupted the release"));
+    // On a busy machine, the lease can end before the job.
+    assert!(matches!(expiring.status(), Some(3 | 76)));
+    cluster.resume(0);
+}
+
+#[tokio::test]
+async fn a_nested_claim_takes_no_further_step_after_its_deadline() {
+    let cluster = Cluster::start(1).await;
+    let script = "echo started; until [ -e go ]; do sleep 0.05; done
+        leasehold lock r --wait 1ms --timeout 1s true; echo status $?";
+    let job = Job::start(&cluster, "lock r --ttl 1h", script);
+    job.line("started", 1);
+    cluster.pause(0);
+    fs::write(job.directory.path().join("go"), "").unwrap();
+    assert_eq!(job.line("status", 1), "69");
+    assert!(!job.log().contains("waiting for r"), "it went on after its deadline");
+    cluster.resume(0);
 }

@@ -10,7 +10,7 @@ use serde::Serialize;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use super::claim::{ClaimArgs, ClaimResult, KindArgs, await_release};
+use super::claim::{ClaimArgs, ClaimResult, KindArgs, await_release, interrupted};
 use crate::common::Common;
 use crate::exit::{Exit, Failure, OTHER};
 use crate::output::{Format, Show, format_duration, ms, say};
@@ -66,13 +66,21 @@ impl Show for LeaseLine {
 pub(crate) async fn run(common: &Common, args: &AcquireArgs) -> Result<Exit, Failure> {
     let mut signals = signals::catch_termination()?;
     let client = common.client()?;
-    let lease = match args.claim.claim(&client, args.kind.claim_options(), &mut signals).await? {
+    let terms = args.kind.claim_options();
+    let lease = match args.claim.claim(common, &client, terms, &mut signals).await? {
         ClaimResult::Held(lease) => lease,
         ClaimResult::Interrupted(exit) => return Ok(exit),
     };
     let bound = match args.claim.wait.is_zero() {
         true => lease.bound(),
-        false => renew_if_aged(&client, &lease).await?,
+        false => tokio::select! {
+            biased;
+            bound = renew_if_aged(&client, &lease) => bound?,
+            signal = signals.next_stop() => {
+                drop(lease);
+                return Ok(interrupted(signal).await);
+            }
+        },
     };
     let line = LeaseLine {
         resource: lease.resource().to_owned(),

@@ -7,8 +7,10 @@ use std::time::Duration;
 
 use leasehold_client::{Client, Error, LeaseGuard};
 use leasehold_types::{Fault, LeaseKind, Refusal, SlotCount};
+use rustix::process::Signal;
+use tokio::time::{Instant, timeout};
 
-use crate::common::duration;
+use crate::common::{Common, duration};
 use crate::exit::{Exit, Failure, NOT_ACQUIRED, UNAVAILABLE};
 use crate::lock::environment::{EnclosingLease, enclosing_leases};
 use crate::output::{format_duration, say};
@@ -97,24 +99,40 @@ pub(super) enum ClaimResult {
 }
 
 impl ClaimArgs {
-    /// Acquires the lease, waiting for up to `--wait`.
+    /// Acquires the lease, waiting for up to `--wait`. All steps together take at most `--timeout`
+    /// longer.
     pub(super) async fn claim(
         &self,
+        common: &Common,
         client: &Client,
         terms: ClaimOptions,
         signals: &mut Signals,
     ) -> Result<ClaimResult, Failure> {
         let enclosing = enclosing_leases(&self.name);
-        if !enclosing.is_empty() {
-            // A second shared lease or a second slot may be granted without waiting.
-            match self.claim_within(Duration::ZERO, client, terms, signals).await {
-                Err(Failure { code: NOT_ACQUIRED, .. }) => {}
-                Err(Failure { code: UNAVAILABLE, .. }) if !self.wait.is_zero() => {}
-                result => return result,
-            }
-            self.refuse_deadlock(enclosing, client, terms.kind).await?;
+        if enclosing.is_empty() {
+            return self.claim_within(self.wait, client, terms, signals).await;
         }
-        self.claim_within(self.wait, client, terms, signals).await
+        let began = Instant::now();
+        let wait_left = || self.wait.saturating_sub(began.elapsed());
+        // A second shared lease or a second slot may be granted without waiting.
+        let failure = match self.claim_within(Duration::ZERO, client, terms, signals).await {
+            Err(failure @ Failure { code: NOT_ACQUIRED, .. }) => failure,
+            Err(failure @ Failure { code: UNAVAILABLE, .. }) if !wait_left().is_zero() => failure,
+            result => return result,
+        };
+        let time_left = self.wait.saturating_add(common.timeout).saturating_sub(began.elapsed());
+        tokio::select! {
+            checked = timeout(time_left, self.refuse_deadlock(enclosing, client, terms.kind)) => {
+                checked.unwrap_or(Ok(()))?;
+            }
+            signal = signals.next_stop() => {
+                return Ok(ClaimResult::Interrupted(interrupted(signal).await));
+            }
+        }
+        match wait_left() {
+            Duration::ZERO => Err(failure),
+            left => self.claim_within(left, client, terms, signals).await,
+        }
     }
 
     /// Fails if waiting would deadlock with an enclosing `lock`. Warns if it might.
@@ -219,8 +237,7 @@ impl ClaimArgs {
                 Ok(answer) => return Ok(ClaimResult::Held(answer?)),
                 Err(signal) => {
                     drop(asked);
-                    tokio::time::sleep(CANCEL_TIMEOUT).await;
-                    return Ok(ClaimResult::Interrupted(Exit::signalled(signal.as_raw())));
+                    return Ok(ClaimResult::Interrupted(interrupted(signal).await));
                 }
             }
         }
@@ -251,6 +268,12 @@ impl ClaimArgs {
     }
 }
 
+/// Gives the client time to cancel a dropped claim. Returns the exit status for `signal`.
+pub(super) async fn interrupted(signal: Signal) -> Exit {
+    tokio::time::sleep(CANCEL_TIMEOUT).await;
+    Exit::signalled(signal.as_raw())
+}
+
 /// Parses a duration or "forever".
 fn wait(text: &str) -> Result<Duration, String> {
     match text {
@@ -259,15 +282,15 @@ fn wait(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Waits at most `timeout` for the response to a release.
+/// Waits at most `limit` for the response to a release.
 ///
 /// # Errors
 /// The reason why the release was not confirmed. The lease then ends after its ttl.
 pub(super) async fn await_release(
     release: impl Future<Output = Result<(), Error>>,
-    timeout: Duration,
+    limit: Duration,
 ) -> Result<(), String> {
-    match tokio::time::timeout(timeout, release).await {
+    match timeout(limit, release).await {
         Ok(Ok(()) | Err(Error::Lost(_))) => Ok(()),
         Ok(Err(fault)) => Err(fault.to_string()),
         Err(_) => Err("no answer".to_owned()),

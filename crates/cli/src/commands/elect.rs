@@ -62,7 +62,7 @@ pub(crate) async fn run(common: &Common, args: &ElectArgs) -> Result<Exit, Failu
                     backoff = BACKOFF_MIN;
                 }
                 let is_loss = matches!(outcome, Ok(Outcome::LeaseLost | Outcome::WatchdogDied));
-                match conclude(common, &client, lease, outcome, false).await {
+                match conclude(common, &client, lease, outcome, false, &mut signals).await {
                     Err(failure) if is_loss => failure,
                     result => return result,
                 }

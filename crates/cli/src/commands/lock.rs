@@ -22,6 +22,10 @@ use crate::signals::{self, Signals};
 /// optional: it only frees the resource sooner for waiting clients.
 const LATE_RELEASE_TIMEOUT: Duration = Duration::from_millis(300);
 
+/// How long a release can still take after a signal. The signal may be meant for the command, which
+/// has just ended.
+const INTERRUPTED_RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// The time that a renewal needs during a leader change, which takes a little over 2 s with the
 /// default timing.
 const FAILOVER_TIME: Duration = Duration::from_millis(2_500);
@@ -146,7 +150,7 @@ pub(crate) async fn run(common: &Common, args: &LockArgs) -> Result<Exit, Failur
             Ok(_) => true,
             Err(_) => false,
         };
-    conclude(common, &client, lease, outcome, keeps_lock_delay).await
+    conclude(common, &client, lease, outcome, keeps_lock_delay, &mut signals).await
 }
 
 impl JobArgs {
@@ -181,7 +185,7 @@ impl JobArgs {
         terms: ClaimOptions,
         signals: &mut Signals,
     ) -> Result<ClaimResult, Failure> {
-        let claimed = self.claim.claim(client, terms, signals).await;
+        let claimed = self.claim.claim(common, client, terms, signals).await;
         let claimed = claimed.map_err(|failure| match (failure.code, self.conflict_exit_code) {
             (NOT_ACQUIRED, Some(code)) if failure.reason != NESTED_LOCK => {
                 Failure { code, ..failure }
@@ -192,7 +196,7 @@ impl JobArgs {
         let ClaimResult::Held(lease) = claimed else { return Ok(claimed) };
         // The cluster's `ttl_max` can be less than the default ttl.
         if let Err(failure) = self.check_kill_after(lease.ttl()) {
-            release_lease(common, lease, WorkReport::UNUSED).await?;
+            release_lease(common, lease, WorkReport::UNUSED, signals).await?;
             return Err(failure);
         }
         let is_enough = |ttl: &Duration| self.limits.timing(*ttl).time_to_renew() >= FAILOVER_TIME;
@@ -226,6 +230,7 @@ pub(super) async fn conclude(
     lease: LeaseGuard,
     outcome: io::Result<Outcome>,
     keeps_lock_delay: bool,
+    signals: &mut Signals,
 ) -> Result<Exit, Failure> {
     let (has_work_stopped, result) = match outcome {
         Ok(Outcome::Ended { status, was_killed, .. }) => (!was_killed, Ok(Exit::Command(status))),
@@ -257,7 +262,7 @@ pub(super) async fn conclude(
         work_stopped: has_work_stopped && !keeps_lock_delay,
         is_abandoned: !matches!(result, Ok(Exit::Command(0))),
     };
-    let ended = release_lease(common, lease, report).await;
+    let ended = release_lease(common, lease, report, signals).await;
     result.and_then(|exit| ended.map(|()| exit))
 }
 
@@ -274,11 +279,12 @@ fn describe_loss(lease: &LeaseGuard) -> String {
 
 /// Releases the lease. Fails only if another process has ended it, because the command may then
 /// have run concurrently with the next holder. An expiry is harmless, because the watchdog stops
-/// the command first.
+/// the command first. The wait ends soon after the lease's deadline, or after a signal.
 async fn release_lease(
     common: &Common,
     lease: LeaseGuard,
     report: WorkReport,
+    signals: &mut Signals,
 ) -> Result<(), Failure> {
     let (name, mut was_ended) = (lease.resource(), false);
     let release = async {
@@ -287,7 +293,18 @@ async fn release_lease(
             && !lease.bound().has_come(&MachineClock.read());
         answer
     };
-    if let Err(why) = await_release(release, common.timeout).await {
+    let valid_for = lease.bound().remaining(&MachineClock.read());
+    let limit = common.timeout.min(valid_for + LATE_RELEASE_TIMEOUT);
+    let interruption = async {
+        let signal = signals.next_stop().await;
+        tokio::time::sleep(INTERRUPTED_RELEASE_TIMEOUT).await;
+        format!("{} interrupted the release", signals::name(signal))
+    };
+    let released = tokio::select! {
+        released = await_release(release, limit) => released,
+        why = interruption => Err(why),
+    };
+    if let Err(why) = released {
         say(&format!(
             "leasehold: the lease on {name} could not be released, and will expire (token {}: \
              {why})",

@@ -92,7 +92,7 @@ pub(crate) async fn run(common: &Common, args: &OnceArgs) -> Result<Exit, Failur
         say(&format!("leasehold: {name} is already done"));
         return Ok(Exit::Done);
     };
-    match (conclude(common, &client, lease, outcome, false).await?, done) {
+    match (conclude(common, &client, lease, outcome, false, &mut signals).await?, done) {
         (_, Err(JobError::Store(error))) => Err(with_context(
             "the command succeeded, but may run again, because the store did not confirm the \
              completion record",
