@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator, Iterable
 from contextvars import ContextVar
+from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
@@ -11,8 +12,7 @@ from . import _decorator, _native, _shards
 from ._arguments import Duration, Options, Request, ShardsRequest, flag, text, time_limit
 from ._block import AsyncBlock
 from ._cancel import CancelScope
-from ._native import Call
-from ._shared import BaseClient, BaseFencedStore, BaseLease, BaseLeaseSet, BaseStore, LeaseHandle, logging_failure, statuses
+from ._shared import BaseClient, BaseFencedStore, BaseLease, BaseLeaseSet, BaseStore, LeaseHandle, Start, logging_failure, statuses
 from ._values import Entry, Grant, Holder, Mutation, ResourceStatus, from_row
 from ._waiting import complete
 
@@ -76,8 +76,8 @@ class AsyncClient(BaseClient):
             name = _decorator.resource_namer(resource, function)
 
             async def run(*args: P.args, **kwargs: P.kwargs) -> T:
-                call = self._native.acquire(name(*args, **kwargs), request)
-                async with Acquisition(_take(call, AsyncLease, cancel_on_notice)) as lease:
+                start = partial(self._native.acquire, name(*args, **kwargs), request)
+                async with Acquisition(_take(start, AsyncLease, cancel_on_notice)) as lease:
                     with _decorator.setting(_current, lease):
                         return await function(*args, **kwargs)
 
@@ -135,7 +135,7 @@ class AsyncClient(BaseClient):
         return _Observer(self._native.observe(text("resource", resource)))
 
     async def close(self) -> None:
-        """Abandons all leases of this client, and ends its acquires. See `Client.close`."""
+        """Ends the acquires of this client, and gives each lease a stop notice. See `Client.close`."""
         await complete(self._native.close())
 
     async def __aenter__(self) -> AsyncClient:
@@ -148,7 +148,15 @@ class AsyncClient(BaseClient):
             await self.close()
 
 
-async def _take(call: Call[list[_native.Lease]], owner: type[AnyHandle], cancel_on_notice: bool) -> AnyHandle:
+def _task_id() -> int:
+    # Imported lazily, because asyncio imports ssl, which gevent must patch first.
+    from asyncio import current_task
+
+    return id(current_task())
+
+
+async def _take(start: Start, owner: type[AnyHandle], cancel_on_notice: bool) -> AnyHandle:
+    call = start(_task_id())
     try:
         handle = owner(await complete(call))
         if cancel_on_notice:
@@ -189,6 +197,7 @@ class _AsyncLeaseHandle(LeaseHandle, AsyncBlock):
         await complete(_native.end(self._natives, work_stopped=False))
 
     async def __aenter__(self) -> Self:
+        _native.enter(self._natives, _task_id())
         if self._scope:
             self._scope.enter()
         return self
@@ -254,7 +263,7 @@ class AsyncStore(BaseStore):
         return AsyncFencedStore(self, lease)
 
     async def get(self, resource: str, key: str) -> bytes | None:
-        """Reads a value without a lease. Returns None if there is none. The holder can change it at any time."""
+        """Reads a value. Returns None if there is none. See `Store.get`."""
         entry = await self.entry(resource, key)
         return None if entry is None else entry.value
 
@@ -264,7 +273,7 @@ class AsyncStore(BaseStore):
         return row and from_row(Entry, row)
 
     async def list(self, resource: str, prefix: str = "") -> list[Entry]:
-        """Reads all keys that start with `prefix`, without a lease."""
+        """Like `entry`, for all keys that start with `prefix`."""
         rows = await complete(self._native.list(text("resource", resource), text("prefix", prefix)))
         return [from_row(Entry, row) for row in rows]
 

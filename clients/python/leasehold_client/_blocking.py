@@ -66,19 +66,21 @@ class Client(BaseClient):
             note: Text for other clients, such as this holder's address: one line of at most 1,024 bytes.
 
         Raises:
-            Held: The resource did not become free within `wait`.
+            Held: The resource did not become free within `wait`. Leases are not reentrant, so a call in the `with`
+                block of a lease on the same resource does not wait.
             Refused: The cluster refused for another reason, such as a missing permission.
-            Unavailable: The cluster gave no definite response in time.
+            Unavailable: The cluster gave no definite response in time, or a lost lease or an unused grant of this
+                client blocks the resource.
             ValueError: An argument is not allowed.
         """
-        return _take(self._acquire(resource, options), Lease)
+        return _take(self._acquire(resource, options)(0), Lease)
 
     def acquire_all(self, resources: Iterable[str], **options: Unpack[Options]) -> LeaseSet:
         """Acquires all resources or none, with the options and errors of `acquire`. `wait` is the total limit.
 
         Each client takes the resources in byte order of their names, so two such calls cannot deadlock.
         """
-        return _take(self._acquire_all(resources, options), LeaseSet)
+        return _take(self._acquire_all(resources, options)(0), LeaseSet)
 
     def locked(
         self, resource: str | Callable[..., str], **options: Unpack[Options]
@@ -99,7 +101,7 @@ class Client(BaseClient):
             name = _decorator.resource_namer(resource, function)
 
             def run(*args: P.args, **kwargs: P.kwargs) -> T:
-                call = self._native.acquire(name(*args, **kwargs), request)
+                call = self._native.acquire(name(*args, **kwargs), request, 0)
                 with _take(call, Lease) as lease, _decorator.setting(_current, lease):
                     return _decorator.reject_coroutine(function(*args, **kwargs))
 
@@ -157,7 +159,7 @@ class Client(BaseClient):
 
         Raises:
             Refused: The cluster refused the first join, for example because of a missing permission.
-            Error: The client was closed. That abandons the shards immediately, so set `stop` and wait first.
+            Error: The client was closed, and all work has stopped.
             RuntimeError: A thread could not start. Raise the system's limit, or pass `at_most`.
             ValueError: An argument is not allowed, or the group runs with another `count`.
         """
@@ -194,12 +196,13 @@ class Client(BaseClient):
         return _Observer(self._native.observe(text("resource", resource)))
 
     def close(self) -> None:
-        """Abandons all leases of this client, and makes its waiting and later acquires fail with the reason "CLOSED".
+        """Makes the waiting and later acquires fail with the reason "CLOSED", and gives each lease a stop notice.
 
-        `get` and `observe` keep working.
+        A lease stays valid, because its work may still run. It is renewed until you release it: at most until its
+        `max_hold`, or else for two minutes. This call does not wait for that. `get` and `observe` keep working.
 
         Raises:
-            Unavailable: The cluster gave no response in time. The leases are lost anyway. `with` only logs this.
+            Unavailable: The cluster has not confirmed the end of a claim in time. `with` only logs this.
         """
         block_on(self._native.close())
 
@@ -321,7 +324,11 @@ class Store(BaseStore):
         return FencedStore(self, lease)
 
     def get(self, resource: str, key: str) -> bytes | None:
-        """Reads a value without a lease. Returns None if there is none. The holder can change it at any time."""
+        """Reads a value. Returns None if there is none.
+
+        If this process holds the resource, the read is fenced, so no earlier holder can change the value afterwards.
+        Otherwise the holder can change it at any time.
+        """
         entry = self.entry(resource, key)
         return None if entry is None else entry.value
 
@@ -331,7 +338,7 @@ class Store(BaseStore):
         return row and from_row(Entry, row)
 
     def list(self, resource: str, prefix: str = "") -> list[Entry]:
-        """Reads all keys that start with `prefix`, without a lease."""
+        """Like `entry`, for all keys that start with `prefix`."""
         rows = block_on(self._native.list(text("resource", resource), text("prefix", prefix)))
         return [from_row(Entry, row) for row in rows]
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import socket
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
 from typing import Literal, NoReturn, TypeVar
@@ -16,6 +16,9 @@ from ._errors import Error, LeaseLost, warn
 from ._native import Call
 from ._native import Lease as NativeLease
 from ._values import Grant, Holder, Mutation, ResourceStatus, Stats, checked_grant, from_row
+
+# Creates the call of an acquire. It takes the `id` of the asyncio task that waits for the call, or 0.
+Start = Callable[[int], "Call[list[NativeLease]]"]
 
 
 @contextmanager
@@ -93,11 +96,11 @@ class BaseClient:
         """
         return from_row(Stats, self._connection.get().stats())
 
-    def _acquire(self, resource: str, options: Options) -> Call[list[NativeLease]]:
-        return self._native.acquire(text("resource", resource), Request(options))
+    def _acquire(self, resource: str, options: Options) -> Start:
+        return partial(self._native.acquire, text("resource", resource), Request(options))
 
-    def _acquire_all(self, resources: Iterable[str], options: Options) -> Call[list[NativeLease]]:
-        return self._native.acquire_all(texts("resources", resources, "a list of names"), Request(options))
+    def _acquire_all(self, resources: Iterable[str], options: Options) -> Start:
+        return partial(self._native.acquire_all, texts("resources", resources, "a list of names"), Request(options))
 
 
 class LeaseHandle:
@@ -109,8 +112,9 @@ class LeaseHandle:
     def should_stop(self) -> bool:
         """Returns whether the holder has received a stop notice. If so, save the state of the work, and release.
 
-        The notice comes when the remaining validity drops to `notice`, after `max_hold`, and on loss or release. It
-        is final. `check` and fenced writes work until the lease is lost. This call reads the clock, and sends nothing.
+        The notice comes when the remaining validity drops to `notice`, after `max_hold`, on `close`, and on loss or
+        release. It is final. `check` and fenced writes work until the lease is lost.
+        This call reads the clock, and sends nothing.
         """
         if has_notice := any(native.should_stop() for native in self._natives):
             _log.flush()

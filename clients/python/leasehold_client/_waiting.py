@@ -13,6 +13,7 @@ import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
+from contextvars import Context
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, TypeVar
 from weakref import WeakValueDictionary
@@ -140,7 +141,8 @@ def block_on(call: Call[T]) -> T:
 def _watch_inbox(loop: asyncio.AbstractEventLoop) -> _Waiters:
     waiters = _waiters_of(loop)
     if not waiters.unwatch:
-        loop.add_reader(waiters.inbox.fileno(), waiters.wake)
+        # The reader outlives this caller, so it must not keep the caller's context.
+        Context().run(loop.add_reader, waiters.inbox.fileno(), waiters.wake)
         # The loop removes its readers when it is closed.
         waiters.unwatch = lambda: None
     return waiters

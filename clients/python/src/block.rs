@@ -5,6 +5,7 @@ use pyo3::types::PyTuple;
 
 use crate::call::Call;
 use crate::lease::{Wait, end_all};
+use crate::nesting::enter;
 
 /// A base class with `__enter__`.
 #[pyclass(frozen, subclass)]
@@ -18,8 +19,9 @@ impl Block {
         Self
     }
 
-    fn __enter__(this: Bound<'_, Self>) -> Bound<'_, Self> {
-        this
+    fn __enter__(this: Bound<'_, Self>) -> PyResult<Bound<'_, Self>> {
+        enter(this.py(), this.getattr("_natives")?.extract()?, 0)?;
+        Ok(this)
     }
 }
 

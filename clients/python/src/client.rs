@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use leasehold_admin::ServerKind;
-use leasehold_client::internal::with_causes;
+use leasehold_client::internal::{abandon_all, with_causes};
 use leasehold_client::types::{ClaimAnswer, ClaimState, Note, Refusal};
 use leasehold_client::{self as library, AcquireBuilder, ClientConfig, Error, LeaseGuard};
 use leasehold_client::{TlsConnector, TlsFiles};
@@ -19,6 +19,7 @@ use tokio::task::JoinSet;
 use crate::call::{Call, duration, join};
 use crate::error::{Failure, to_python};
 use crate::lease::{Lease, Shared};
+use crate::nesting::in_own_blocks;
 use crate::process::{Local, Process};
 use crate::servers::Servers;
 use crate::shards::{Shards, ShardsRequest};
@@ -115,14 +116,27 @@ impl Client {
         Ok(Self(Local::new(Arc::new(Shared { client, servers, flush: OnceLock::new() }))))
     }
 
-    fn acquire(&self, resource: &str, request: Request) -> PyResult<Call> {
-        let acquire = request.apply(self.0.get()?.client.acquire(resource));
-        self.claim(async move { Ok(vec![acquire.await?]) })
+    fn acquire(
+        &self,
+        py: Python<'_>,
+        resource: String,
+        request: Request,
+        task: usize,
+    ) -> PyResult<Call> {
+        let acquire = request.apply(self.0.get()?.client.acquire(&resource));
+        self.claim(in_own_blocks(py, task, &[resource], async move { Ok(vec![acquire.await?]) })?)
     }
 
-    fn acquire_all(&self, resources: Vec<String>, request: Request) -> PyResult<Call> {
-        let acquire = request.apply(self.0.get()?.client.acquire_all(resources));
-        self.claim(async move { Ok(acquire.await?.into_iter().collect()) })
+    fn acquire_all(
+        &self,
+        py: Python<'_>,
+        resources: Vec<String>,
+        request: Request,
+        task: usize,
+    ) -> PyResult<Call> {
+        let acquire = request.apply(self.0.get()?.client.acquire_all(&resources));
+        let guards = async move { Ok(acquire.await?.into_iter().collect()) };
+        self.claim(in_own_blocks(py, task, &resources, guards)?)
     }
 
     fn shards(&self, request: ShardsRequest) -> PyResult<Shards> {
@@ -171,6 +185,13 @@ impl Client {
             stats.unowned_shards,
             stats.ready_workers,
         ))
+    }
+
+    /// For the end of a test.
+    fn abandon_all(&self) -> PyResult<()> {
+        let _entered = Process::current()?.runtime.enter();
+        abandon_all(&self.0.get()?.client);
+        Ok(())
     }
 
     fn close(&self) -> PyResult<Call> {

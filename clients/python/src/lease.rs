@@ -41,8 +41,7 @@ pub(crate) struct Lease {
     cluster_id: String,
     /// If true, the worker keeps renewing the lease even after this object is dropped.
     is_shard: bool,
-    /// Whether the application has released or abandoned this lease. Closing the client does not
-    /// count.
+    /// Whether the application has released or abandoned this lease.
     is_ended: AtomicBool,
     held: Local<Arc<SharedGuard>>,
 }
@@ -133,6 +132,11 @@ impl Lease {
     /// The guard, or `None` in a forked child.
     fn guard(&self) -> Option<&LeaseGuard> {
         self.held.own().map(|held| held.guard())
+    }
+
+    /// `None` in a forked child.
+    pub(crate) fn shared_guard(&self) -> Option<&Arc<SharedGuard>> {
+        self.held.own()
     }
 
     /// Raises `LeaseLost` in a forked child.

@@ -12,6 +12,7 @@ mod error;
 mod grant;
 mod lease;
 mod log;
+mod nesting;
 mod process;
 mod servers;
 mod shards;
@@ -33,6 +34,8 @@ mod _native {
     #[pymodule_export]
     use crate::log::Log;
     #[pymodule_export]
+    use crate::nesting::enter;
+    #[pymodule_export]
     use crate::process::{begin_exit, count_fork, this_process};
     #[pymodule_export]
     use crate::shards::{Shard, Shards};
@@ -42,8 +45,8 @@ mod _native {
     use crate::warm_up::warm_up;
 
     #[pymodule_init]
-    fn init(_module: &pyo3::Bound<'_, pyo3::types::PyModule>) -> pyo3::PyResult<()> {
+    fn init(module: &pyo3::Bound<'_, pyo3::types::PyModule>) -> pyo3::PyResult<()> {
         crate::log::subscribe();
-        Ok(())
+        crate::nesting::init(module.py())
     }
 }

@@ -3,6 +3,8 @@
 import asyncio
 import gc
 import math
+import weakref
+from contextvars import ContextVar
 
 import pytest
 from leasehold_client import AsyncClient, AsyncStore, Held, Holder, LeaseLost
@@ -123,4 +125,33 @@ def test_an_observer_does_not_miss_changes_after_a_cancelled_await(client, resou
             pass
         assert ((await anext(leaders)).token, await anext(leaders)) == (lease.token, None)
 
+    asyncio.run(main())
+
+
+def test_a_block_does_not_wait_for_its_own_resource_but_its_child_task_does(cluster, resource):
+    async def main():
+        client = AsyncClient(timeout=60)
+        async with client.acquire(resource):
+            with pytest.raises(Held, match="not reentrant"):
+                await client.acquire(resource, wait=math.inf)
+            child = asyncio.create_task(client.acquire(resource, wait=math.inf))
+            await asyncio.to_thread(cluster.wait_for_queue, resource, 1)
+        await (await child).release()
+
+    asyncio.run(main())
+
+
+def test_the_event_loop_does_not_keep_the_context_of_the_first_call(resource):
+    async def handle():
+        variable.set(request := asyncio.Event())
+        await AsyncClient(timeout=60).get(resource)
+        return weakref.ref(request)
+
+    async def main():
+        request = await asyncio.create_task(handle())
+        await asyncio.sleep(0)
+        gc.collect()
+        assert request() is None
+
+    variable = ContextVar("request")
     asyncio.run(main())

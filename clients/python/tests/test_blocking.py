@@ -8,6 +8,8 @@ import pickle
 import signal
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from contextvars import copy_context
 from datetime import timedelta
 from subprocess import TimeoutExpired
 
@@ -75,16 +77,37 @@ def test_a_release_timeout_raises_if_explicit_and_is_only_logged_on_block_exit(c
         Client().acquire(lease.resource, wait=100).release()
 
 
-def test_close_abandons_all_leases_and_unblocks_waiting_threads(cluster, resource):
+def test_close_ends_the_waiters_and_keeps_a_lease_until_its_release(cluster, resource):
     with ThreadPoolExecutor() as threads, Client() as client:
         lease = client.acquire(resource, lock_delay=600)
         waiter = threads.submit(client.acquire, resource, wait=math.inf)
         cluster.wait_for_queue(resource, 1)
-    assert (lease.state, waiter.exception().reason, cluster.waiting(resource)) == ("lost", "CLOSED", 0)
+    assert (lease.state, waiter.exception().reason, cluster.waiting(resource)) == ("stopping", "CLOSED", 0)
     with pytest.raises(Error, match="the client is closed"):
         client.acquire(resource)
-    with pytest.raises(Held, match="lock-delay"):
+    with pytest.raises(Held, match="is held"):
         Client().acquire(resource)
+    lease.release()
+    Client().acquire(resource).release()
+
+
+def test_a_block_does_not_wait_for_its_own_resource(client, resource):
+    @client.locked(resource, wait=math.inf)
+    def call(inner):
+        inner()
+
+    for inner in lambda: call(print), lambda: client.acquire_all([resource, f"{resource}/b"], wait=600):
+        with pytest.raises(Held, match="not reentrant"):
+            call(inner)
+
+
+def test_a_thread_waits_for_a_block_that_it_has_entered_for_another_request(cluster, client, resource):
+    """As a web framework does, with a dependency that yields inside its block."""
+    with ThreadPoolExecutor(1) as thread, ExitStack() as first_request:
+        thread.submit(copy_context().run, first_request.enter_context, client.acquire(resource)).result()
+        second = thread.submit(copy_context().run, client.acquire, resource, wait=math.inf)
+        cluster.wait_for_queue(resource, 1)
+    second.result().release()
 
 
 def test_shared_leases_and_semaphores_allow_several_holders(client, resource):
@@ -258,11 +281,12 @@ def test_a_waiting_greenlet_is_interruptible_and_does_not_block_others(start, li
                 inside.append(1)
                 sleep(0.001)
                 assert inside.pop() and not inside
-        with client.acquire(resource):
-            workers = [spawn(work) for _ in range(50)]
-            with Timeout(0.1, False):
-                client.acquire(resource, ttl=300, wait=math.inf)
-                raise AssertionError("acquired twice")
+        lease = client.acquire(resource)
+        workers = [spawn(work) for _ in range(50)]
+        with Timeout(0.1, False):
+            client.acquire(resource, ttl=300, wait=math.inf)
+            raise AssertionError("acquired twice")
+        lease.release()
         for worker in workers:
             join(worker)
         client.acquire(resource, wait=100).release()

@@ -237,7 +237,7 @@ def test_a_cancelled_block_saves_its_state_and_then_abandons_the_lease(cluster, 
 
 
 @pytest.mark.parametrize("ending", ["loss", "close"])
-def test_a_lease_that_ends_without_a_notice_cancels_its_block(cluster, resource, ending):
+def test_a_sudden_loss_or_a_closed_client_cancels_the_block(cluster, resource, ending):
     async def main():
         client = AsyncClient(timeout=60)
         async with client.acquire(resource, ttl=6, wait=math.inf, cancel_on_notice=True) as lease:

@@ -175,10 +175,11 @@ def test_stats_need_no_thread_or_connection(start):
 
 def test_stats_are_a_frozen_snapshot_and_outlive_close(cluster, resource):
     with ThreadPoolExecutor() as threads, Client(timeout=60) as client:
-        _held = client.acquire(resource, ttl=300)
+        held = client.acquire(resource, ttl=300)
         threads.submit(client.acquire, resource, wait=math.inf)
         cluster.wait_for_queue(resource, 1)
         stats = client.stats()
+    held.release()
     assert (
         stats == dataclasses.replace(UNUSED, held=1, waiting=1, grants=1, wait_time=stats.wait_time, min_remaining=stats.min_remaining)
         and 0 < stats.min_remaining < 300
@@ -207,7 +208,8 @@ def test_the_history_tells_finished_work_from_work_that_was_given_up(cluster, cl
         lease.wait_notice()
     client.acquire(f"{resource}/abandoned").abandon()
     with Client() as other:
-        _open = other.acquire(f"{resource}/closed")
+        closed = other.acquire(f"{resource}/closed")
+    closed.release()
     pytest.raises(LeaseLost, asyncio.run, cancelled())
     next(generator())
     client.acquire(f"{resource}/collected", ttl=1)

@@ -64,3 +64,13 @@ def test_a_child_of_the_lock_command_writes_with_the_grant_from_its_environment(
     assert Store().get(f"{resource}#0", "key") == b"value"
     with pytest.raises(ValueError, match="LEASEHOLD_"):
         grant_from_env()
+
+
+def test_a_plain_read_under_leasehold_lock_shuts_out_the_earlier_holder(cluster, client, resource):
+    with client.acquire(resource) as lease:
+        earlier = Store().fenced(lease.grant())
+        earlier.put("n", "0")
+    program = f"import leasehold_client; assert leasehold_client.Store().get({resource!r}, 'n') == b'0'"
+    cluster.run("lock", resource, "--", sys.executable, "-c", program)
+    with pytest.raises(StaleToken):
+        earlier.put("n", "1")

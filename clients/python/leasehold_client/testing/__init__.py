@@ -69,6 +69,7 @@ class Cluster:
             for connection in list(Connection.instances):
                 if connection.settings and connection.settings.addresses in ([self.endpoints], [self._node]):
                     with logging_failure("a client's leases", None):
+                        connection.get().abandon_all()
                         block_on(connection.get().close())
             flush()
 

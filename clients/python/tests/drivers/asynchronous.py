@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import math
 import sys
 from collections.abc import Coroutine
 from functools import cache, partial
@@ -9,6 +10,7 @@ from functools import cache, partial
 from leasehold_client import AsyncClient, AsyncFencedStore, AsyncLease, AsyncLeaseSet, AsyncShard, AsyncStore, Error, _native
 
 from protocol import (
+    SETTINGS,
     Message,
     answering,
     describe,
@@ -24,7 +26,7 @@ from protocol import (
     working,
 )
 
-open_store = cache(AsyncStore)
+open_store = cache(partial(AsyncStore, **SETTINGS))
 
 
 async def increment(lease: AsyncLease) -> int:
@@ -54,7 +56,7 @@ async def work(request: Message, shard: AsyncShard) -> None:
 
 
 async def main() -> None:
-    client = AsyncClient()
+    client = AsyncClient(**SETTINGS)
     leases: dict[int, AsyncLease] = {}
     handles: dict[tuple[int, int], AsyncFencedStore] = {}
     sets: dict[int, AsyncLeaseSet] = {}
@@ -102,6 +104,12 @@ async def main() -> None:
                     answer |= describe(leases[of])
                 case "increment":
                     answer["value"] = await increment(leases[of])
+                case "read":
+                    value = await open_store().get(request["resource"], request["key"])
+                    answer["value"] = None if value is None else value.decode()
+                case "nest":
+                    async with client.acquire(**options(request)):
+                        await client.acquire(request["resource"], wait=math.inf)
                 case "write":
                     data = handles.setdefault((of, request["handle"]), open_store().fenced(leases[of].grant()))
                     await data.write(mutation(request))
@@ -134,8 +142,6 @@ async def main() -> None:
     await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(lines), sys.stdin)
     async for line in lines:
         request = json.loads(line)
-        if request["op"] == "close":
-            return await serve(request)
         task = spawn(serve(request))
         if request["op"] == "acquire":
             acquires[request["id"]] = task

@@ -2,6 +2,7 @@
 
 # mypy: disable-error-code="import-untyped"
 import json
+import math
 import sys
 import threading
 from functools import cache, partial
@@ -13,6 +14,7 @@ from gevent.fileobject import FileObjectPosix
 from leasehold_client import Client, Error, FencedStore, Lease, LeaseSet, Shard, Store, _native
 
 from protocol import (
+    SETTINGS,
     Message,
     answering,
     describe,
@@ -28,7 +30,7 @@ from protocol import (
     working,
 )
 
-open_store = cache(Store)
+open_store = cache(partial(Store, **SETTINGS))
 
 
 def increment(lease: Lease) -> int:
@@ -58,7 +60,7 @@ def work(request: Message, shard: Shard) -> None:
 
 
 def main() -> None:
-    client = Client()
+    client = Client(**SETTINGS)
     leases: dict[int, Lease] = {}
     handles: dict[tuple[int, int], FencedStore] = {}
     sets: dict[int, LeaseSet] = {}
@@ -101,6 +103,12 @@ def main() -> None:
                     answer |= describe(leases[of])
                 case "increment":
                     answer["value"] = increment(leases[of])
+                case "read":
+                    value = open_store().get(request["resource"], request["key"])
+                    answer["value"] = None if value is None else value.decode()
+                case "nest":
+                    with client.acquire(**options(request)):
+                        client.acquire(request["resource"], wait=math.inf)
                 case "write":
                     data = handles.setdefault((of, request["handle"]), open_store().fenced(leases[of].grant()))
                     data.write(mutation(request))
@@ -131,8 +139,6 @@ def main() -> None:
 
     for line in FileObjectPosix(sys.stdin.fileno(), "rb", close=False):
         request = json.loads(line)
-        if request["op"] == "close":
-            return serve(request)
         gevent.spawn(serve, request)
 
 

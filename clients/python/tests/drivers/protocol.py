@@ -13,6 +13,7 @@ from typing import Any
 from leasehold_client import AsyncLease, AsyncShard, Error, Holder, Lease, LeaseLost, Mutation, Shard, Stats, Unavailable
 
 Message = dict[str, Any]
+SETTINGS: Message = {"timeout": int(os.environ["DRIVER_TIMEOUT"]) / 1000} if "DRIVER_TIMEOUT" in os.environ else {}
 
 
 def log_to_stderr() -> None:
@@ -91,7 +92,9 @@ def answering(request: Message, cancellation: type[BaseException]) -> Iterator[M
     try:
         yield answer
     except Error as error:
-        answer |= {"error": "LOST" if isinstance(error, LeaseLost) else error.reason, "message": str(error)}
+        is_outage = error.reason in ("OUTCOME_UNKNOWN", "UNREACHABLE", "NO_LEADER")
+        name = "LOST" if isinstance(error, LeaseLost) else "UNAVAILABLE" if is_outage else error.reason
+        answer |= {"error": name, "message": str(error)}
     except ValueError as error:
         answer |= {"error": "BAD_FIELD", "message": str(error)}
     except cancellation:
