@@ -155,7 +155,7 @@ impl From<tonic::Status> for Error {
 pub struct WaitOver {
     /// The resource that was not acquired.
     pub resource: String,
-    /// The wait limit.
+    /// The wait limit. Zero if the call did not wait, because it would have waited for itself.
     pub wait: Duration,
     /// The name and token of the oldest holder. `None` without the `inspect` permission.
     pub holder: Option<(Holder, FencingToken)>,
@@ -179,7 +179,10 @@ impl WaitOver {
 
 impl fmt::Display for WaitOver {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} was not acquired within {:?}", self.resource, self.wait)?;
+        write!(f, "{} was not acquired", self.resource)?;
+        if !self.wait.is_zero() {
+            write!(f, " within {:?}", self.wait)?;
+        }
         if let Some((holder, token)) = &self.holder {
             write!(f, ": it is held by {holder} with token {token}")?;
         } else if let Some(left) = self.lock_delay_ends_in {
