@@ -88,7 +88,8 @@ def the_application_does_not_notice_the_rotation_of_its_bearer_token(testbed):
     replace_file(file, "")
     testbed.stays_held(TTL // 2, lease)
     testbed.reset()
-    testbed.stays_held(TTL, lease)
+    # The waiter may stay at another node for a whole poll, before it returns to the leader.
+    testbed.stays_held(2 * TTL, lease)
     lease.increments_to(2)
 
     # The leader, which clients prefer, drops the old token before it lists the new one.
