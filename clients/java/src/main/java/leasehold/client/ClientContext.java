@@ -40,7 +40,8 @@ final class ClientContext {
   }
 
   /** Returns the response of a read. An interrupt or {@link #close} ends it. */
-  Json read(String method, Json request, Deadline deadline) {
+  Json read(String method, Json request) {
+    var deadline = new Deadline(cluster.timeout);
     var runner = CallRunner.interruptible();
     Runnable end = runner::abort;
     readers.add(end);

@@ -76,8 +76,7 @@ public final class Leasehold implements AutoCloseable {
    */
   public List<Holder> get(String resource) {
     Json request = new Json().set("resource", Checks.resource(resource));
-    Json state =
-        context.read("Get", request, new Deadline(context.cluster.timeout)).message("state");
+    Json state = context.read("Get", request).message("state");
     var leases = state.messages("otherLeases");
     if (state.has("lease")) {
       leases.add(0, state.message("lease"));
@@ -95,11 +94,10 @@ public final class Leasehold implements AutoCloseable {
   public List<ResourceStatus> list(String prefix) {
     Checks.text("the prefix", prefix, 0, 256);
     var resources = new ArrayList<ResourceStatus>();
-    var deadline = new Deadline(context.cluster.timeout);
     String next = "";
     do {
       Json request = new Json().set("prefix", prefix).set("pageSize", 1_000);
-      Json page = context.read("List", request.set("pageToken", next), deadline);
+      Json page = context.read("List", request.set("pageToken", next));
       page.messages("resources").forEach(state -> resources.add(Results.status(state)));
       next = page.text("nextPageToken");
     } while (!next.isEmpty());

@@ -63,6 +63,7 @@ final class StoreCalls {
         : Optional.empty();
   }
 
+  /** The deadline is for the first page. Each further page has its own. */
   List<Entry> list(Supplier<Json> scope, String prefix, Deadline deadline, CallRunner runner) {
     Checks.text("the prefix", prefix, 0, 1_024);
     var entries = new ArrayList<Entry>();
@@ -71,7 +72,7 @@ final class StoreCalls {
       String token = next;
       Supplier<Json> request =
           () -> scope.get().set("prefix", prefix).set("pageSize", 1_000).set("pageToken", token);
-      Json page = read("List", request, deadline, runner);
+      Json page = read("List", request, token.isEmpty() ? deadline : new Deadline(timeout), runner);
       page.messages("entries").forEach(entry -> entries.add(Results.entry(entry)));
       next = page.text("nextPageToken");
     } while (!next.isEmpty());
