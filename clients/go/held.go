@@ -148,7 +148,7 @@ func (c *Client) explainRefusal(
 	case delay == nil:
 	case refusal.Reason != "HELD" && delay.mayBlock(state):
 		return newError("OUTCOME_UNKNOWN", "%s is blocked by the lock-delay or hold_at_least of this client's own lost lease "+
-			"or unused grant, so possibly nobody does the work (%s)", resource, refusal.Message)
+			"or unused grant, so possibly nobody does the work; wait for its end, or use `leasehold force-release`", resource)
 	default:
 		c.mu.Lock()
 		defer c.mu.Unlock()
