@@ -6,6 +6,7 @@ So a busy machine can hide a bug, but does not cause a failure. Instants are in 
 
 import math
 import time
+from collections import Counter
 from dataclasses import dataclass, field
 
 from cluster import RIVAL
@@ -66,7 +67,7 @@ class Claim:
 
 
 class Oracle:
-    """The player records here what it does. Each `check_*` method is one of the five checks."""
+    """The player records here what it does. A `check_*` method fails at once. The methods that return problems are repeated until none is left."""
 
     def __init__(self, testbed: Testbed, driver: Driver) -> None:
         self.testbed, self.driver = testbed, driver
@@ -196,23 +197,26 @@ class Oracle:
         is_slow = any(request.answered_at - request.sent_at > 0.9 * TIMEOUT / 1000 for request in calls)
         return is_slow or any(outage.end > self.close.sent_at for outage in self.outages)
 
-    def wrong_claims(self) -> list[str]:
-        """The cluster has no other claims than the live leases and the waiters of the application, and it has each waiter."""
-        cluster, problems = self.testbed.cluster, []
-        states = {state["resource"]: state for state in cluster.call("List", pageSize=1000).get("resources", [])}
-        waiters = [resource for claim in self.claims if not claim.request.answer for resource in claim.resources]
-        for resource in states.keys() | waiters:
-            state = states.get(resource, {})
+    def waiters(self) -> Counter[str]:
+        return Counter(resource for claim in self.claims if not claim.request.answer for resource in claim.resources)
+
+    def missing_claims(self) -> list[str]:
+        """Each waiter of the application is in the cluster's queue."""
+        queues = {resource: (self.testbed.cluster.count(resource, "queueLength"), count) for resource, count in self.waiters().items()}
+        return [f"NO CLAIM: {name!r} has {queued} queued claims for {count} waiters" for name, (queued, count) in queues.items() if queued < count]
+
+    def claims_left_behind(self) -> list[str]:
+        """The cluster has no other claims than the live leases and the waiters of the application."""
+        waiters, problems = self.waiters(), []
+        for state in self.testbed.cluster.call("List", pageSize=1000).get("resources", []):
+            resource, queued = state["resource"], int(state.get("queueLength", 0))
             token = int(state["lease"]["token"]) if state.get("lease", {}).get("holder", RIVAL) != RIVAL else 0
             owner = next((claim for claim in self.claims if claim.tokens.get(resource) == token), None)
-            is_confirmed = owner and owner.ending and "error" not in (owner.ending.answer or ["error"])
+            is_confirmed = owner and owner.ending and owner.ending.answer and "error" not in owner.ending.answer
             if self.may_have_dropped_cancels() and not is_confirmed:
                 continue
             if token and not (owner and owner.is_live):
-                problems.append(f"CLAIM LEFT BEHIND: {resource!r} is held with token {token}, from {owner or 'an acquire that has not returned it'}")
-            queued, waiting = int(state.get("queueLength", 0)), waiters.count(resource)
-            if queued != waiting:
-                problems.append(
-                    f"{'CLAIM LEFT BEHIND' if queued > waiting else 'NO CLAIM'}: {resource!r} has {queued} queued claims for {waiting} waiters"
-                )
+                problems.append(f"CLAIM LEFT BEHIND: {resource!r} has token {token}, from {owner or 'an acquire that has not returned it'}")
+            if queued > waiters[resource]:
+                problems.append(f"CLAIM LEFT BEHIND: {resource!r} has {queued} queued claims for {waiters[resource]} waiters")
         return problems

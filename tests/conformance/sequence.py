@@ -18,6 +18,8 @@ from testkit import Failure
 
 # Seconds for which a step waits for its response before the next step begins, and between two checks of a lease.
 STEP_TIME, POLL_INTERVAL = 0.1, 0.15
+# Seconds to wait for progress. This is long, because on a busy machine many attempts miss the short request timeout.
+PROGRESS_TIMEOUT = 90
 
 
 def sequence(seed: int) -> Scenario:
@@ -126,7 +128,7 @@ class Player:
             self._observe()
 
     def _wait(self, condition: Callable[[], Any], description: str) -> None:
-        self._wait_for_none(lambda: [] if condition() else [f"waited {WAIT_TIMEOUT} s for {description}"])
+        self._wait_for_none(lambda: [] if condition() else [f"waited {PROGRESS_TIMEOUT} s for {description}"], PROGRESS_TIMEOUT)
 
     def _wait_for_reports(self, *claims: Claim) -> None:
         self._wait(lambda: not any(self.oracle.missing_reports(claim) for claim in claims), "the events of a lease")
@@ -233,7 +235,8 @@ class Player:
         self._wait(lambda: not self._has_call_with_deadline(), "the end of the calls")
         self._observe()
         self._wait_for_reports(*self.oracle.claims)
-        self._wait_for_none(self.oracle.wrong_claims, pause=0.1)
+        self._wait_for_none(self.oracle.missing_claims, PROGRESS_TIMEOUT, pause=0.1)
+        self._wait_for_none(self.oracle.claims_left_behind, pause=0.1)
 
     def rival_takes(self, resource: str) -> None:
         start = time.monotonic()
@@ -320,7 +323,7 @@ class Player:
             for claim in self._live():
                 if claim.is_live and min(claim.tokens.values()) < self.first_token:
                     self._end_lease(claim, "release") if claim.lease and by == "release" else self.suspend(LONG_TTL)
-            probe = self._claim("acquire", resource=next(self.fresh_names), ttl=SHORT_TTL, wait=0)
+            probe = self._claim("acquire", resource=next(self.fresh_names), ttl=LONG_TTL, wait=0)
             self._wait(lambda: probe.request.answer, "the end of a try-lock")
             self._observe()
             return bool(probe.tokens) and probe.lease.token >= self.first_token
