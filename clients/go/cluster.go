@@ -292,7 +292,8 @@ func (c *cluster) confirm(count tally) (isFinal bool, failure *Error) {
 	return true, nil
 }
 
-// A tally sums up the statuses of the endpoints. Each address of a host name counts as one endpoint.
+// A tally sums up the statuses of the endpoints. Each address of a host name counts as one endpoint, except
+// as in [name.hosts].
 type tally struct {
 	clusterID             string // the first id reported
 	all, agreeing, silent int
@@ -313,12 +314,26 @@ func (t *tally) add(status status) {
 	}
 }
 
+// hosts returns the nodes that count as endpoints. A name with one IPv4 and one IPv6 address, such as localhost, is one
+// host, which may listen on only one of them.
+func (m *name) hosts() []*node {
+	isIPv6 := func(n *node) bool { return strings.HasPrefix(n.address, "[") }
+	if len(m.nodes) == 2 && isIPv6(m.nodes[0]) != isIPv6(m.nodes[1]) {
+		for i, n := range m.nodes {
+			if n.status.clusterID != "" && m.nodes[1-i].status.clusterID == "" {
+				return []*node{n}
+			}
+		}
+	}
+	return m.nodes
+}
+
 func (c *cluster) countEndpoints() (count tally) {
 	for _, name := range c.names {
 		switch {
 		case name.isLearned:
 		case len(name.nodes) > 0:
-			for _, n := range name.nodes {
+			for _, n := range name.hosts() {
 				count.add(n.status)
 			}
 		case name.failure != nil:

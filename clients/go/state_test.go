@@ -20,6 +20,22 @@ func TestAFullBacklogDropsItsOldestResult(t *testing.T) {
 	}
 }
 
+func TestOneAddressOfADualStackHostIsEnoughToFollowARestore(t *testing.T) {
+	for unused, want := range map[string]string{"[::1]:1": "new", "127.0.0.2:1": "old"} {
+		c := cluster{
+			service: leaseService, logger: slog.New(slog.DiscardHandler), changed: make(chan struct{}),
+			id: "old", isConfirmed: true, surveyedAt: time.Now().Add(time.Hour), // no survey
+			names: []*name{{nodes: []*node{
+				{address: "127.0.0.1:1", status: status{clusterID: "new"}}, {address: unused, status: status{failure: &Error{}}},
+			}}},
+		}
+		c.update()
+		if c.decide(true); c.id != want {
+			t.Errorf("with %s, the client uses the cluster %q", unused, c.id)
+		}
+	}
+}
+
 func TestOnlyAgreeingEndpointsChooseTheCluster(t *testing.T) {
 	a, b := status{clusterID: "a", members: 3}, status{clusterID: "b", members: 1}
 	silent := status{isSilent: true, failure: &Error{}}
