@@ -35,8 +35,8 @@ type Config struct {
 	// Holder is a human-readable name for this client: at most 256 bytes. Default: "host/pid/program".
 	Holder string
 
-	// Timeout limits a call with all its requests and retries: 1 ms to 1 h. An acquire also gets its [Options.Wait].
-	// Default: 10 s.
+	// Timeout limits a call with all its requests and retries: 1 ms to 1 h. An acquire also gets its [Options.Wait],
+	// and each page of a list has its own limit. Default: 10 s.
 	Timeout time.Duration
 
 	// TLS encrypts all connections. Default: TLS if LEASEHOLD_CA points to the nodes' CA certificate, with the client's

@@ -144,22 +144,24 @@ func (f *FencedStore) Write(ctx context.Context, mutations ...Mutation) (version
 	if err != nil {
 		return 0, err
 	}
-	write := &call{method: "Write", deadline: f.store.deadline()}
+	write := &call{method: "Write"}
 	if f.lease == nil {
 		write.mayRetry = func() bool { return write.unsettled == 0 }
 		return f.sendUnnumbered(ctx, write, request)
 	}
-	if err := f.store.awaitTurn(ctx, f.lease.writing, write); err != nil {
+	isSent := false
+	response, err := f.store.inTurn(ctx, f.lease.writing, write, func() (storeResponse, error) {
+		if err := f.check(); err != nil {
+			return storeResponse{}, err
+		}
+		f.lease.sequence++
+		request.Sequence, isSent = f.lease.sequence, true
+		write.mayRetry = func() bool { return f.check() == nil }
+		return f.store.send(ctx, write, request)
+	})
+	if !isSent {
 		return 0, cmp.Or(f.check(), err)
 	}
-	defer func() { <-f.lease.writing }()
-	if err := f.check(); err != nil {
-		return 0, err
-	}
-	f.lease.sequence++
-	request.Sequence = f.lease.sequence
-	write.mayRetry = func() bool { return f.check() == nil }
-	response, err := f.store.send(ctx, write, request)
 	return f.outcome(write, response, err)
 }
 
@@ -186,7 +188,7 @@ func (f *FencedStore) Once(ctx context.Context, run string, work func(context.Co
 	// The record is sent even after the lease is lost, because the store accepts it until the next holder has read the
 	// key. It needs no sequence number, because the write is idempotent.
 	record.Proof = f.request().Proof
-	_, err = f.sendUnnumbered(context.WithoutCancel(ctx), &call{method: "Write", deadline: f.store.deadline()}, record)
+	_, err = f.sendUnnumbered(context.WithoutCancel(ctx), &call{method: "Write"}, record)
 	return true, err
 }
 

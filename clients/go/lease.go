@@ -69,8 +69,8 @@ type Lease struct {
 	ctx          context.Context
 	lost         chan struct{}
 
-	writing  chan struct{} // a semaphore, held during a fenced write
-	sequence uint64        // sequence number of the last fenced write; guarded by writing
+	writing  *writeTurn
+	sequence uint64 // sequence number of the last fenced write; guarded by writing
 
 	mu             sync.Mutex
 	validUntil     clock.Moment
@@ -106,7 +106,7 @@ func newLease(c *Client, request acquireRequest, options Options, granted *attem
 		client: c, requestID: request.RequestID, resource: request.Resource, clusterID: granted.response.ClusterID,
 		fencedAs: cmp.Or(grant.FencedAs, request.Resource), token: grant.Token, slot: grant.Slot, proof: grant.Proof,
 		options: options, holder: request.Holder, grantedAt: now, ttl: time.Duration(grant.TTL), renewUntil: now.Add(never),
-		lost: make(chan struct{}), writing: make(chan struct{}, 1),
+		lost: make(chan struct{}), writing: newWriteTurn(),
 	}
 	// Clamp the notice period, because the cluster's ttl_max may have shortened the ttl since it was validated.
 	l.noticePeriod = min(cmp.Or(options.Notice, l.ttl/10), l.ttl/3)

@@ -235,17 +235,19 @@ func TestAWriteWithAnUnknownReasonIsUnavailableUnlessItWasNotApplied(t *testing.
 	})
 }
 
-func TestOneDeadlineCoversAllPagesOfAListAndAllQueuedWrites(t *testing.T) {
+func TestQueuedWritesShareADeadlineOnlyInAnOutage(t *testing.T) {
 	inFakeTime(t, func(t *testing.T) {
+		var isSilent atomic.Bool
 		nodes := script(func(_ int, method string, r *http.Request) (*http.Response, error) {
-			if method != "List" && method != "Write" {
+			if method != "Write" {
 				return respond(false)
 			}
-			select {
-			case <-time.After(150 * time.Millisecond):
-			case <-r.Context().Done():
+			if isSilent.Load() {
+				<-r.Context().Done()
+				return nil, r.Context().Err()
 			}
-			return jsonResponse(http.StatusOK, object{"nextPageToken": "more"}), nil
+			time.Sleep(150 * time.Millisecond)
+			return jsonResponse(http.StatusOK, object{}), nil
 		})
 		config := leasehold.Config{Stores: threeNodes, Timeout: time.Second}
 		client := connectTo(t, config, nodes)
@@ -256,20 +258,21 @@ func TestOneDeadlineCoversAllPagesOfAListAndAllQueuedWrites(t *testing.T) {
 		passedOn, err := store.FencedBy(lease.Grant())
 		must(t, err)
 		for name, call := range map[string]func() error{
-			"Client.List":         func() error { return errorOf(client.List(t.Context(), "")) },
-			"Store.List":          func() error { return errorOf(store.List(t.Context(), "a", "")) },
 			"a numbered write":    func() error { return errorOf(store.Fenced(lease).Put(t.Context(), "key", nil)) },
 			"an unnumbered write": func() error { return errorOf(passedOn.Put(t.Context(), "key", nil)) },
 		} {
-			began, results, outages := time.Now(), make(chan error, 20), 0
-			for range cap(results) {
-				go func() { results <- call() }()
-			}
-			for range cap(results) {
-				outages += oneIf(errors.Is(<-results, leasehold.ErrUnavailable))
-			}
-			if took := time.Since(began); outages == 0 || took > config.Timeout {
-				t.Errorf("%s: %d calls have failed after %v", name, outages, took)
+			for _, isOutage := range []bool{false, true} {
+				isSilent.Store(isOutage)
+				began, results, outages := time.Now(), make(chan error, 20), 0
+				for range cap(results) {
+					go func() { results <- call() }()
+				}
+				for range cap(results) {
+					outages += oneIf(errors.Is(<-results, leasehold.ErrUnavailable))
+				}
+				if took := time.Since(began); outages != cap(results)*oneIf(isOutage) || isOutage == (took > config.Timeout) {
+					t.Errorf("%s: %d calls have failed after %v", name, outages, took)
+				}
 			}
 		}
 	})

@@ -86,10 +86,10 @@ func (c *Client) List(ctx context.Context, prefix string) ([]ResourceStatus, err
 
 // list merges all pages into the first, so that a watch from the returned revision misses no change.
 func (c *Client) list(ctx context.Context, prefix string, after *node) (first *attempt[listResponse], err error) {
-	request, deadline := listRequest{Prefix: prefix, PageSize: pageSize}, time.Now().Add(c.config.Timeout)
+	request := listRequest{Prefix: prefix, PageSize: pageSize}
 	for {
 		page, err := runWhenReady[listResponse](ctx, c.cluster, &call{
-			method: "List", deadline: deadline, after: after,
+			method: "List", deadline: time.Now().Add(c.config.Timeout), after: after,
 			request: func() any { return request },
 		})
 		if err != nil {

@@ -136,30 +136,8 @@ func (s *Store) list(ctx context.Context, deadline time.Time, request storeReque
 		if request.PageToken = page.NextPageToken; request.PageToken == "" {
 			return entries, nil
 		}
+		deadline = s.deadline()
 	}
-}
-
-// awaitTurn locks turn for a write. No write is sent in the last tenth of its time, because a timeout would make its
-// outcome unknown.
-func (s *Store) awaitTurn(ctx context.Context, turn chan<- struct{}, write *call) error {
-	select {
-	case turn <- struct{}{}:
-		return nil
-	default:
-	}
-	select {
-	case turn <- struct{}{}:
-		return nil
-	case <-ctx.Done():
-		return interrupted(ctx, nil)
-	case <-time.After(s.timeToSend(write)):
-		return newError("UNREACHABLE", "the write was not sent, because earlier writes with its token have not ended within %v",
-			s.config.Timeout)
-	}
-}
-
-func (s *Store) timeToSend(write *call) time.Duration {
-	return time.Until(write.deadline) - s.config.Timeout/10
 }
 
 // send fills in the ids, and runs the call.

@@ -18,8 +18,8 @@ type unnumberedWrites struct {
 
 // A writeQueue admits one write of a token at a time, because concurrent ones would refuse each other.
 type writeQueue struct {
-	writes   int           // protected by writeQueues.mu
-	turn     chan struct{} // a lock, which protects revision
+	writes   int        // protected by writeQueues.mu
+	turn     *writeTurn // protects revision
 	revision uint64
 }
 
@@ -38,7 +38,7 @@ func (q *writeQueues) join(name queueName) (queue *writeQueue, leave func()) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if queue = q.byName[name]; queue == nil {
-		queue = &writeQueue{turn: make(chan struct{}, 1)}
+		queue = &writeQueue{turn: newWriteTurn()}
 		q.byName[name] = queue
 	}
 	queue.writes++
@@ -58,18 +58,19 @@ func (u *unnumberedWrites) observe(revision uint64) {
 	}
 }
 
-// send waits for its turn, and then runs the call again after each CONCURRENT_WRITE, until the timeout has passed.
+// send runs the call after the earlier writes of its token.
 func (u *unnumberedWrites) send(ctx context.Context, s *Store, write *call, request storeRequest) (storeResponse, error) {
 	queue, leave := s.queues.join(queueName{request.Resource, request.Token})
 	defer leave()
-	if err := s.awaitTurn(ctx, queue.turn, write); err != nil {
-		return storeResponse{}, err
-	}
-	u.observe(queue.revision)
-	defer func() {
-		queue.revision = u.revision.Load()
-		<-queue.turn
-	}()
+	return s.inTurn(ctx, queue.turn, write, func() (storeResponse, error) {
+		u.observe(queue.revision)
+		defer func() { queue.revision = u.revision.Load() }()
+		return u.sendUntilUnchanged(ctx, s, write, request)
+	})
+}
+
+// sendUntilUnchanged runs the call again after each CONCURRENT_WRITE, until the timeout has passed.
+func (u *unnumberedWrites) sendUntilUnchanged(ctx context.Context, s *Store, write *call, request storeRequest) (storeResponse, error) {
 	for {
 		request.UnchangedSince = strconv.FormatUint(u.revision.Load(), 10)
 		response, err := s.send(ctx, write, request)
@@ -80,7 +81,7 @@ func (u *unnumberedWrites) send(ctx context.Context, s *Store, write *call, requ
 			return response, err
 		}
 		revision, unreadable := strconv.ParseUint(failure.Metadata["revision"], 10, 64)
-		if unreadable != nil || s.timeToSend(write) <= 0 || write.mayRetry != nil && !write.mayRetry() {
+		if unreadable != nil || !s.hasTimeToSend(write) || write.mayRetry != nil && !write.mayRetry() {
 			return response, err
 		}
 		u.observe(revision)
