@@ -49,6 +49,12 @@ final class Survey {
       resolver = new Resolver(address.host());
       failure = Failure.unknown(Kind.SILENCE, "the DNS lookup of " + address + " has no result");
     }
+
+    /** One IPv4 and one IPv6 address are one host, which may listen on only one of them. */
+    boolean isDualStack() {
+      return targets.size() == 2
+          && targets.get(0).endpoint.ip.getClass() != targets.get(1).endpoint.ip.getClass();
+    }
   }
 
   private static final class Target {
@@ -94,7 +100,9 @@ final class Survey {
   synchronized List<Status> statuses() {
     var statuses = new ArrayList<Status>();
     for (Name name : names) {
-      name.targets.forEach(target -> statuses.add(target.status));
+      List<Status> all = name.targets.stream().map(target -> target.status).toList();
+      List<Status> answers = all.stream().filter(status -> status.failure == null).toList();
+      statuses.addAll(name.isDualStack() && !answers.isEmpty() ? answers : all);
       if (name.targets.isEmpty()) {
         statuses.add(new Status(null, name.failure, startedAt));
       }

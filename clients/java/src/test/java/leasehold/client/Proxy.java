@@ -26,12 +26,16 @@ final class Proxy implements AutoCloseable {
   /** Says whether to close the connection instead of passing a request on. */
   volatile Predicate<String> drops = request -> false;
 
+  /** The server for new connections. */
+  volatile String target;
+
   private final ServerSocket listener =
       new ServerSocket(0, 100, InetAddress.getByName("127.0.0.1"));
   private final List<Socket> clients = new CopyOnWriteArrayList<>();
   private final ExecutorService threads = Executors.newCachedThreadPool();
 
-  Proxy(String target) throws IOException {
+  Proxy(String first) throws IOException {
+    target = first;
     Callable<Void> accept =
         () -> {
           while (true) {
