@@ -124,7 +124,8 @@ def main():
     skipped = [it for it in options.only if not options.has_shards and it.run.__module__ == shard_scenarios.__name__]
     if skipped:
         print(f"skipped, because they need shards: {','.join(str(it.number) for it in skipped)}", flush=True)
-    chosen = [it for it in options.only if it not in skipped] + [sequence(seed) for seed in options.seeds]
+    # The sequences start last, because the first scenarios need much CPU time for their TLS handshakes.
+    chosen = [sequence(seed) for seed in options.seeds] + [it for it in options.only if it not in skipped]
     groups = [[it for it in chosen if not it.runs_alone], *([it] for it in chosen if it.runs_alone)]
     results, places = {}, threading.Semaphore(max(options.jobs, 1))
     with testkit.temporary_directory(MEMORY if os.access(MEMORY, os.W_OK) else None) as directory:
