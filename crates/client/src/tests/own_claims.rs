@@ -3,8 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::future::join;
 use leasehold_types::{EndReason, Refusal, ResourceName, StoreRefusal};
+use tokio::time::sleep;
 
 use super::support::fake_lease::FakeCluster;
 use super::support::{ManualClock, advance_clock_until, log, ms, until, within};
@@ -78,7 +80,7 @@ async fn work_does_not_wait_for_its_own_resource_but_concurrent_work_does() {
     assert!(nested.is_held() && nested.to_string().contains("not reentrant"), "{nested}");
     assert_eq!(log::lines("not reentrant").len(), 1);
 
-    let step = || request().run(async |_| Ok::<_, Error>(tokio::time::sleep(ms(50)).await));
+    let step = || request().run(async |_| sleep(ms(50)).map(Ok::<_, Error>).await);
     let siblings =
         client.acquire("outer").run(async |_| Ok::<_, Error>(join(step(), step()).await));
     assert_eq!(within(siblings).await, Ok((Ok(()), Ok(()))));
