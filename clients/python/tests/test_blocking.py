@@ -96,7 +96,7 @@ def test_a_block_does_not_wait_for_its_own_resource(client, resource):
     def call(inner):
         inner()
 
-    for inner in lambda: call(print), lambda: client.acquire_all([resource, f"{resource}/b"], wait=600):
+    for inner in lambda: call(print), lambda: Client().acquire_all([resource, f"{resource}/b"], wait=600):
         with pytest.raises(Held, match="not reentrant"):
             call(inner)
 

@@ -161,7 +161,7 @@ pub struct WaitOver {
     pub holder: Option<(Holder, FencingToken)>,
     /// The remaining lock-delay, if no client holds the resource.
     pub lock_delay_ends_in: Option<Duration>,
-    /// Whether the waiting client holds the resource itself.
+    /// Whether the waiting client or its caller holds the resource itself.
     pub is_same_client: bool,
 }
 

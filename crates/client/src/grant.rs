@@ -56,4 +56,25 @@ impl Grant {
             is_shared: kind.is_some_and(|kind| kind == LeaseKind::Shared.name()),
         })
     }
+
+    /// The grants of all `leasehold lock` processes that enclose this one, the innermost first.
+    pub(crate) fn inherited() -> Vec<Self> {
+        let Ok(innermost) = Self::from_env() else { return Vec::new() };
+        // The items are `SESSION:REQUEST_ID:TOKEN:KIND:PROOF:FENCED_AS`.
+        let parse = |item: &str| {
+            let [_, _, token, kind, proof, fenced_as] = Vec::from_iter(item.splitn(6, ':'))[..]
+            else {
+                return None;
+            };
+            Some(Self {
+                fenced_as: fenced_as.to_owned(),
+                token: FencingToken::new(token.parse().ok()?)?,
+                cluster_id: innermost.cluster_id.clone(),
+                proof: proof.parse().ok(),
+                is_shared: kind == LeaseKind::Shared.name(),
+            })
+        };
+        let enclosing = env_var("LEASEHOLD_ENCLOSING").unwrap_or_default();
+        std::iter::once(innermost.clone()).chain(enclosing.rsplit('\t').filter_map(parse)).collect()
+    }
 }

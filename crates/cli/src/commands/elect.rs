@@ -44,8 +44,8 @@ pub(crate) struct ElectArgs {
 }
 
 pub(crate) async fn run(common: &Common, args: &ElectArgs) -> Result<Exit, Failure> {
-    // Reuse one client for all campaigns, because it pins the cluster id and so detects a replaced
-    // cluster.
+    // Reuse one client for all campaigns, because it remembers its cluster, and leaves it only if
+    // all endpoints belong to a new one.
     let (client, mut signals) = args.job.prepare(common)?;
     if args.again {
         signals.ignore_reload_signals();

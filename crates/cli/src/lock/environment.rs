@@ -8,7 +8,7 @@ use leasehold_types::{GrantProof, LeaseKind, RequestId, resource_of_slot};
 
 /// The variable that lists the lease of each enclosing `lock`, as
 /// `SESSION:REQUEST_ID:TOKEN:KIND:PROOF:FENCED_AS`. Tabs separate the items, because resource names
-/// cannot contain tabs.
+/// cannot contain tabs. The libraries read it too.
 const ENCLOSING: &str = "LEASEHOLD_ENCLOSING";
 
 /// Sets or removes every lease variable, so that none is inherited from an outer `lock`.

@@ -2,6 +2,7 @@
 
 use std::future::{Future, IntoFuture};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_types::{
@@ -16,7 +17,8 @@ use crate::lease::claim::WorkReport;
 use crate::lease::claims::ClaimKey;
 use crate::lease::client::Client;
 use crate::lease::guard::LeaseGuard;
-use crate::lease::nesting::is_nested;
+use crate::lease::held::HeldLease;
+use crate::lease::nesting::outer_leases;
 use crate::lease::session::{EndRequest, Request, SessionHandle};
 use crate::transport::identity::Purpose;
 
@@ -221,20 +223,24 @@ impl<T> AcquireBuilder<T> {
         waited: Duration,
     ) -> Result<LeaseGuard, Error> {
         let _timer = self.client.monitor().begin_wait();
-        if !self.wait.is_zero() && is_nested(self.client.monitor(), resource) {
-            let refused = match self.claim_within(resource, Duration::ZERO).await {
-                Err(error) if error.is_held() => {
-                    self.wait_over(resource, Duration::ZERO, error).await
-                }
-                answer => return answer,
-            };
-            tracing::warn!("the work of a lease cannot wait for its own resource: {refused}");
-            return Err(refused);
+        if !self.wait.is_zero() {
+            if self.client.runs_under_lock(resource) {
+                tracing::warn!(
+                    "this process runs under `leasehold lock` for {resource}; leases are not \
+                     reentrant, so its acquire waits until that lease ends"
+                );
+            }
+            let outer = outer_leases(resource);
+            if !outer.is_empty()
+                && let Some(answer) = Box::pin(self.claim_nested(resource, outer)).await
+            {
+                return answer;
+            }
         }
         if self.wait != Duration::MAX {
             return match self.claim_within(resource, self.wait.saturating_sub(waited)).await {
                 Err(error) if error.is_held() && !self.wait.is_zero() => {
-                    Err(self.wait_over(resource, self.wait, error).await)
+                    Err(wait_over(resource, self.wait, error, self.client.holds(resource).await))
                 }
                 answer => answer,
             };
@@ -250,21 +256,25 @@ impl<T> AcquireBuilder<T> {
         }
     }
 
-    /// Builds the error for a wait, from the refusal of its last try.
-    async fn wait_over(&self, resource: &str, wait: Duration, refusal: Error) -> Error {
-        let (holder, lock_delay_ends_in) = match refusal {
-            Error::Refused(Refusal::Held { by: Some(by), .. }) => {
-                (Some((by.holder, by.token)), None)
+    /// Tries once, for the work of the `outer` leases. `None` if the caller may wait after all,
+    /// because these leases are of another cluster, or the cluster has not answered.
+    async fn claim_nested(
+        &self,
+        resource: &str,
+        outer: Vec<Arc<HeldLease>>,
+    ) -> Option<Result<LeaseGuard, Error>> {
+        let answer = self.claim_within(resource, Duration::ZERO).await;
+        let is_own = |id| self.client.identity().is_own_cluster(id);
+        let blocks_itself = outer.iter().any(|lease| lease.cluster_id.as_ref().is_some_and(is_own));
+        match answer {
+            Err(error) if !blocks_itself && (error.is_held() || error.is_outage()) => None,
+            Err(error) if error.is_held() => {
+                let error = wait_over(resource, Duration::ZERO, error, true);
+                tracing::warn!("the work of a lease cannot wait for its own resource: {error}");
+                Some(Err(error))
             }
-            Error::Refused(Refusal::InLockDelay { remaining_ms, .. }) => {
-                (None, Some(Duration::from_millis(remaining_ms)))
-            }
-            _ => (None, None),
-        };
-        let (resource, is_same_client) = (resource.to_owned(), self.client.holds(resource).await);
-        Error::WaitOver(
-            WaitOver { resource, wait, holder, lock_delay_ends_in, is_same_client }.into(),
-        )
+            answer => Some(answer),
+        }
     }
 
     /// Runs the steps of a call that began at `began`, within its wait plus the request timeout.
@@ -358,6 +368,19 @@ impl<T> AcquireBuilder<T> {
             Err(refusal) => Err(refusal),
         }
     }
+}
+
+/// Builds the error for a wait, from the refusal of its last try.
+fn wait_over(resource: &str, wait: Duration, refusal: Error, is_same_client: bool) -> Error {
+    let (holder, lock_delay_ends_in) = match refusal {
+        Error::Refused(Refusal::Held { by: Some(by), .. }) => (Some((by.holder, by.token)), None),
+        Error::Refused(Refusal::InLockDelay { remaining_ms, .. }) => {
+            (None, Some(Duration::from_millis(remaining_ms)))
+        }
+        _ => (None, None),
+    };
+    let resource = resource.to_owned();
+    Error::WaitOver(WaitOver { resource, wait, holder, lock_delay_ends_in, is_same_client }.into())
 }
 
 impl AcquireBuilder {

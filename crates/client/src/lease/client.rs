@@ -11,6 +11,7 @@ use tonic::{Response, Status};
 
 use crate::config::{CheckedConfig, ClientConfig};
 use crate::error::{Error, outcome_unknown, shutdown_error};
+use crate::grant::Grant;
 use crate::lease::claims::ClaimKey;
 use crate::lease::monitor::{Monitor, Stats};
 use crate::lease::session::{EndRequest, SessionHandle};
@@ -38,6 +39,8 @@ struct Inner {
     next_key: AtomicU64,
     is_closed: AtomicBool,
     retrier: Retrier,
+    /// See [`Grant::inherited`].
+    inherited: Vec<Grant>,
 }
 
 impl Client {
@@ -65,6 +68,7 @@ impl Client {
             next_key: AtomicU64::new(1),
             is_closed: AtomicBool::new(false),
             retrier: Retrier::new(config),
+            inherited: Grant::inherited(),
         };
         Ok(Self { inner: Arc::new(inner) })
     }
@@ -132,6 +136,11 @@ impl Client {
 
     pub(crate) fn is_closed(&self) -> bool {
         self.inner.is_closed.load(Ordering::Relaxed)
+    }
+
+    /// Whether a `leasehold lock` on `resource` encloses this process.
+    pub(crate) fn runs_under_lock(&self, resource: &str) -> bool {
+        self.inner.inherited.iter().any(|grant| grant.fenced_as == resource)
     }
 
     pub(crate) fn config(&self) -> &CheckedConfig {

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use leasehold_types::LeaseKind;
 
 use crate::lease::held::HeldLease;
-use crate::lease::monitor::Monitor;
 
 tokio::task_local! {
     /// The leases whose work is being polled. A spawned task does not inherit them.
@@ -21,14 +20,13 @@ pub(crate) async fn as_work_of<T>(
     OUTER.scope(leases, work).await
 }
 
-/// Whether the caller is the work of a valid lease on `resource`, of the client with this monitor.
-/// A slot does not count, because another slot can become free.
-pub(crate) fn is_nested(client: &Monitor, resource: &str) -> bool {
-    let blocks = |lease: &Arc<HeldLease>| {
+/// The valid leases on `resource` whose work the caller is, of any client. A slot does not count,
+/// because another slot can become free.
+pub(crate) fn outer_leases(resource: &str) -> Vec<Arc<HeldLease>> {
+    let blocks = |lease: &&Arc<HeldLease>| {
         lease.resource.as_str() == resource
             && !matches!(lease.kind, LeaseKind::Slot { .. })
-            && lease.view.belongs_to(client)
             && lease.check().is_ok()
     };
-    OUTER.try_with(|outer| outer.iter().any(blocks)).unwrap_or(false)
+    OUTER.try_with(|outer| outer.iter().filter(blocks).cloned().collect()).unwrap_or_default()
 }

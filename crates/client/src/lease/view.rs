@@ -233,11 +233,6 @@ impl SharedView {
         Closing::Limited
     }
 
-    /// Whether the lease is one of the client with this monitor.
-    pub(crate) fn belongs_to(&self, monitor: &Monitor) -> bool {
-        std::ptr::eq(&*self.monitor, monitor)
-    }
-
     /// The moment until which the lease is or was valid.
     pub(crate) fn bound(&self) -> Moment {
         self.view.lock().validity.bound()

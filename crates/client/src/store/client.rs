@@ -52,8 +52,8 @@ pub struct StoreClient {
 struct Inner {
     retrier: Retrier,
     database: Database,
-    /// The grant of the `leasehold lock` that runs this process.
-    inherited: Option<Grant>,
+    /// See [`Grant::inherited`].
+    inherited: Vec<Grant>,
     /// For the writes without a sequence number.
     queues: Queues,
 }
@@ -101,7 +101,7 @@ impl StoreClient {
         let inner = Inner {
             retrier: Retrier::new(config),
             database: Database::default(),
-            inherited: Grant::from_env().ok(),
+            inherited: Grant::inherited(),
             queues: Queues::default(),
         };
         Ok(Self { inner: Arc::new(inner), cluster_id, proof: None, uses_own_tokens: true })
@@ -279,7 +279,7 @@ impl StoreClient {
         let leases = ResourceName::new(resource).map(|name| registry::valid_leases(&name));
         let leases = leases.unwrap_or_default().into_iter();
         let leases = leases.map(|it| (sender(it.cluster_id.clone(), it.view.proof()), it.token));
-        let inherited = self.inner.inherited.iter().filter(|grant| grant.fenced_as == resource);
+        let inherited = self.inner.inherited.iter().find(|grant| grant.fenced_as == resource);
         let inherited =
             inherited.map(|it| (sender(ClusterId::new(&it.cluster_id).ok(), it.proof), it.token));
         leases.chain(inherited).collect()

@@ -165,7 +165,7 @@ impl Claim {
             AfterEnd::Forget | AfterEnd::ForgetDenied if may_exist => AfterEnd::ForgetOverdue,
             _ => return self.terminate(unconfirmed, step),
         };
-        step.events.push(ClaimEvent::Over(unconfirmed));
+        self.report_over(unconfirmed, step);
     }
 
     pub(crate) const fn delays_flush(&self) -> bool {

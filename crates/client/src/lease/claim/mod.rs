@@ -139,6 +139,8 @@ pub(crate) struct Claim {
     asked_at: Duration,
     /// Whether the application has the result of the acquire, or no longer waits for it.
     has_reported: bool,
+    /// Whether the claim is over for the application. Its Release or Cancel may still be retried.
+    has_reported_over: bool,
     /// The application received the lease, and has not reported that its work has stopped.
     may_work: bool,
     /// The application received the lease, and has not reported that its work is finished.
@@ -276,6 +278,7 @@ impl Claim {
         Self {
             asked_at: at,
             has_reported: false,
+            has_reported_over: false,
             may_work: false,
             is_unfinished: false,
             is_given_back: false,
@@ -625,7 +628,13 @@ impl Claim {
 
     fn terminate(&mut self, outcome: Result<bool, Error>, step: &mut Step<'_>) {
         self.phase = Phase::Over;
-        step.events.push(ClaimEvent::Over(outcome));
+        self.report_over(outcome, step);
+    }
+
+    fn report_over(&mut self, outcome: Result<bool, Error>, step: &mut Step<'_>) {
+        if !std::mem::replace(&mut self.has_reported_over, true) {
+            step.events.push(ClaimEvent::Over(outcome));
+        }
     }
 
     /// The fault to report when the time limit has passed.
