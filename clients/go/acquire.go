@@ -226,6 +226,10 @@ func (c *Client) acquire(ctx context.Context, resource string, options Options, 
 	}
 	defer c.useResource(resource)()
 	if options.Wait > 0 && options.Slots == 0 {
+		if _, isFound := c.config.inheritedGrant(resource); isFound {
+			c.config.Logger.Warn("leasehold: this process runs under `leasehold lock` for the resource; leases are not "+
+				"reentrant, so its acquire waits until that lease ends", "resource", resource)
+		}
 		defer c.warnAboutWaitForSelf(ctx, resource)()
 	}
 	for deadline := waitEnds.Add(c.config.Timeout); ; {

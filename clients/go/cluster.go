@@ -102,9 +102,40 @@ func newCluster(service *service, endpoints []string, id string, config Config) 
 	for _, address := range addresses {
 		c.names = append(c.names, &name{address: address})
 	}
-	c.ctx, c.stop = context.WithCancel(context.Background())
-	c.spawn(func() { credentials.reload(c.ctx, c.logger) })
+	c.start()
 	return c, nil
+}
+
+func (c *cluster) start() {
+	c.ctx, c.stop = context.WithCancel(context.Background())
+	c.spawn(func() { c.credentials.reload(c.ctx, c.logger) })
+}
+
+// reopen returns an open copy of closed stores. It keeps their addresses and their id, so its first call needs no survey.
+func (c *cluster) reopen() *cluster {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	next := &cluster{
+		service: c.service, logger: c.logger, credentials: c.credentials, timeout: c.timeout, transport: c.transport,
+		id: c.id, isConfirmed: c.isConfirmed, hedgeAfter: c.hedgeAfter, surveyedAt: c.surveyedAt, surveyGap: c.surveyGap,
+		changed: make(chan struct{}),
+	}
+	for _, old := range c.names {
+		copied := &name{address: old.address}
+		for _, n := range old.nodes {
+			copied.nodes = append(copied.nodes, &node{cluster: next, name: n.name, address: n.address, status: n.status})
+			if n == c.preferred {
+				next.preferred = copied.nodes[len(copied.nodes)-1]
+			}
+		}
+		next.names = append(next.names, copied)
+	}
+	if !next.isConfirmed {
+		next.surveyGap = 0
+	}
+	next.update()
+	next.start()
+	return next
 }
 
 // spawn starts a goroutine that close waits for. The task must return when c.ctx has ended.

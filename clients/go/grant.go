@@ -4,7 +4,9 @@ import (
 	"encoding/hex"
 	"os"
 	"regexp"
+	"slices"
 	"strconv"
+	"strings"
 )
 
 // A Grant is a token that is passed on to another process, for [Store.FencedBy]. It cannot renew or end its lease, and
@@ -51,4 +53,23 @@ func GrantFromEnv() (Grant, error) {
 		grant.FencedAs, grant.Shared = fencedAs, os.Getenv("LEASEHOLD_KIND") == "shared"
 	}
 	return grant, nil
+}
+
+// inheritedGrant returns the grant of the innermost "leasehold lock" on this name that encloses the process.
+func (c Config) inheritedGrant(fencedAs string) (grant Grant, isFound bool) {
+	if c.getenv("LEASEHOLD_TOKEN") == "" {
+		return Grant{}, false
+	}
+	innermost, err := GrantFromEnv()
+	if err != nil || innermost.FencedAs == fencedAs {
+		return innermost, err == nil
+	}
+	for _, item := range slices.Backward(strings.Split(c.getenv("LEASEHOLD_ENCLOSING"), "\t")) {
+		// The fields are SESSION:REQUEST_ID:TOKEN:KIND:PROOF:FENCED_AS.
+		if fields := strings.SplitN(item, ":", 6); len(fields) == 6 && fields[5] == fencedAs {
+			token, err := strconv.ParseUint(fields[2], 10, 64)
+			return Grant{fencedAs, token, innermost.ClusterID, fields[4], fields[3] == "shared"}, err == nil
+		}
+	}
+	return Grant{}, false
 }

@@ -598,3 +598,36 @@ func TestAWaiterWarnsOnlyAboutAnOutageThatOutlastsTheTimeout(t *testing.T) {
 		})
 	}
 }
+
+func TestAClosedStoreKeepsWhatItKnowsAboutItsServers(t *testing.T) {
+	inFakeTime(t, func(t *testing.T) {
+		var statuses atomic.Int64
+		servers := script(func(_ int, method string, _ *http.Request) (*http.Response, error) {
+			if method == "Write" {
+				return jsonResponse(http.StatusOK, object{}), nil
+			}
+			return respond(false)
+		})
+		config := leasehold.Config{Stores: threeNodes}
+		lease := acquire(t, connectTo(t, config, servers), "a", leasehold.Options{})
+		store, err := leasehold.NewStore(config.WithTransport(countingStatuses{servers, &statuses}))
+		must(t, err)
+		must(t, errorOf(store.Fenced(lease).Put(t.Context(), "key", nil)))
+		must(t, store.Close())
+		before := statuses.Load()
+		must(t, errorOf(store.Fenced(lease).Put(t.Context(), "key", nil)))
+		if after := statuses.Load(); before == 0 || after != before {
+			t.Errorf("the stores got %d Status calls before Close, and %d in all", before, after)
+		}
+	})
+}
+
+type countingStatuses struct {
+	http.RoundTripper
+	count *atomic.Int64
+}
+
+func (c countingStatuses) RoundTrip(r *http.Request) (*http.Response, error) {
+	c.count.Add(int64(oneIf(strings.HasSuffix(r.URL.Path, "/Status"))))
+	return c.RoundTripper.RoundTrip(r)
+}

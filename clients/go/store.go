@@ -18,7 +18,7 @@ type Store struct {
 	beginStop context.CancelFunc
 
 	mu     sync.Mutex
-	stores *cluster // nil after Close, except during a call under a lease
+	stores *cluster // stopped after Close, except during a call under a lease
 	calls  int      // the calls that use stores
 }
 
@@ -55,25 +55,22 @@ func (s *Store) Close() error {
 }
 
 // connect returns the stores for one call. After that call, the caller must use addCalls(-1).
-func (s *Store) connect() (stores *cluster, err error) {
+func (s *Store) connect() *cluster {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.stores == nil {
-		if s.stores, err = newCluster(storeService, s.config.Stores, "", s.config); err != nil {
-			return nil, err
-		}
+	if s.stores.ctx.Err() != nil {
+		s.stores = s.stores.reopen()
 	}
 	s.calls++
-	return s.stores, nil
+	return s.stores
 }
 
 // addCalls changes the number of calls, and ends the connections if the store is closed and has no call.
 func (s *Store) addCalls(change int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.calls += change; s.calls == 0 && s.open.Err() != nil && s.stores != nil {
+	if s.calls += change; s.calls == 0 && s.open.Err() != nil {
 		s.stores.close()
-		s.stores = nil
 	}
 }
 
@@ -98,10 +95,8 @@ func (s *Store) List(ctx context.Context, resource, prefix string) ([]Entry, err
 // refuses all, it reads without a token.
 func readPlain[T any](s *Store, resource string, read func(storeRequest) (T, error)) (T, error) {
 	grants := processLeases.grants(resource)
-	if len(grants) == 0 && s.config.getenv("LEASEHOLD_TOKEN") != "" {
-		if grant, err := GrantFromEnv(); err == nil && grant.FencedAs == resource {
-			grants = append(grants, grant)
-		}
+	if grant, isFound := s.config.inheritedGrant(resource); isFound && len(grants) == 0 {
+		grants = append(grants, grant)
 	}
 	for _, grant := range grants {
 		result, err := read(grant.request())
@@ -157,10 +152,7 @@ func (s *Store) send(ctx context.Context, call *call, request storeRequest) (sto
 	if ctx.Err() != nil {
 		return storeResponse{}, interrupted(ctx, nil)
 	}
-	stores, err := s.connect()
-	if err != nil {
-		return storeResponse{}, err
-	}
+	stores := s.connect()
 	defer s.addCalls(-1)
 	request.ClusterID = cmp.Or(request.ClusterID, s.config.ClusterID)
 	call.request = func() any {
