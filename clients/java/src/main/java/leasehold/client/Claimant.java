@@ -57,6 +57,12 @@ final class Claimant {
     calls = acquisition.calls;
     ttl = options.ttl() == 0 ? Options.TTL_DEFAULT : options.ttl();
     isNested = rivals().stream().anyMatch(claim -> claim.worker == Thread.currentThread());
+    if (options.waitTime() > 0 && HeldLeases.runsUnderLock(resource)) {
+      String problem = "leases are not reentrant, so its acquire waits until that lease ends";
+      Log.write(
+          Level.WARNING,
+          "this process runs under `leasehold lock` for " + resource + "; " + problem);
+    }
     boolean isShort = isNested && acquisition.deadline.left() > cluster.timeout;
     deadline = isShort ? new Deadline(cluster.timeout) : acquisition.deadline;
     poll = options.waitTime() > 0 && !isNested ? new Poll(ttl, cluster.timeout) : null;

@@ -77,9 +77,15 @@ final class Cluster {
     isSingleIp = addresses.size() == 1 && !addresses.get(0).isName();
   }
 
-  /** Returns an open copy of these stores. */
+  /** Returns an open copy of these stores. It keeps their addresses and their id. */
   Cluster reopen() {
-    return new Cluster(service, addresses, transport.credentials, "", timeout);
+    var copy = new Cluster(service, addresses, transport.credentials, "", timeout);
+    copy.survey.inherit(survey);
+    copy.identity.inherit(identity);
+    int at = preferred == null ? -1 : endpoints().indexOf(preferred);
+    copy.preferred = at < 0 ? null : copy.endpoints().get(at);
+    copy.surveyInterval = surveyInterval;
+    return copy;
   }
 
   List<Endpoint> endpoints() {

@@ -14,8 +14,8 @@ import java.util.function.BinaryOperator;
 final class HeldLeases {
   private static final Map<String, Set<Claim>> BY_FENCED_NAME = new HashMap<>();
 
-  /** The grant of the {@code leasehold lock} that runs this process, or null. */
-  private static final Grant INHERITED = inherit();
+  /** The grants of the {@code leasehold lock} processes that enclose this one, by name. */
+  private static final Map<String, Grant> INHERITED = inherit();
 
   private HeldLeases() {}
 
@@ -36,21 +36,37 @@ final class HeldLeases {
             .filter(Claim::isValid)
             .map(Claim::grant)
             .collect(toMap(grant -> grant.clusterId, grant -> grant, newest));
-    boolean isInherited = INHERITED != null && INHERITED.fencedAs().equals(fencedAs);
-    return byCluster.isEmpty() && isInherited
-        ? List.of(INHERITED)
+    return byCluster.isEmpty() && runsUnderLock(fencedAs)
+        ? List.of(INHERITED.get(fencedAs))
         : List.copyOf(byCluster.values());
+  }
+
+  static boolean runsUnderLock(String fencedAs) {
+    return INHERITED.containsKey(fencedAs);
   }
 
   private static synchronized List<Claim> claims(String fencedAs) {
     return List.copyOf(BY_FENCED_NAME.getOrDefault(fencedAs, Set.of()));
   }
 
-  private static Grant inherit() {
+  private static Map<String, Grant> inherit() {
     try {
-      return Grant.fromEnv();
+      Grant innermost = Grant.fromEnv();
+      var grants = new HashMap<String, Grant>();
+      for (String item : System.getenv().getOrDefault("LEASEHOLD_ENCLOSING", "").split("\t")) {
+        // The fields are SESSION:REQUEST_ID:TOKEN:KIND:PROOF:FENCED_AS. Inner locks come last.
+        String[] fields = item.split(":", 6);
+        if (fields.length == 6) {
+          long token = Long.parseLong(fields[2]);
+          boolean isShared = fields[3].equals("shared");
+          grants.put(
+              fields[5], new Grant(fields[5], token, innermost.clusterId, fields[4], isShared));
+        }
+      }
+      grants.put(innermost.fencedAs(), innermost);
+      return grants;
     } catch (IllegalArgumentException noGrant) {
-      return null;
+      return Map.of();
     }
   }
 }

@@ -66,6 +66,14 @@ final class Identity {
     isPinned = !id.isEmpty();
   }
 
+  /** Takes over the id of a closed client. */
+  synchronized void inherit(Identity old) {
+    synchronized (old) {
+      id = old.id;
+      isConfirmed = old.isConfirmed;
+    }
+  }
+
   String id() {
     return id;
   }

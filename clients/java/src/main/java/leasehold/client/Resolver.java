@@ -6,23 +6,23 @@ import java.util.Arrays;
 import java.util.Comparator;
 import java.util.List;
 import java.util.Locale;
-import java.util.concurrent.atomic.AtomicInteger;
 
 /**
  * Looks up the addresses of one host, past the JVM's cache. One thread at a time may use it.
  *
  * <p>That cache keeps an address for 30 s or for ever, which is longer than a lease survives. It
  * has no bypass, but it distinguishes upper and lower case, and DNS does not. So each lookup after
- * the first spells the name differently. Then it also never waits for a lookup of the application.
+ * the first uses a spelling that has left the cache. A name with few letters has few spellings, so
+ * its addresses can be old: by up to 2 s with four letters, and 16 s with one.
  */
 final class Resolver {
   private static final int ADDRESSES_MAX = 32;
 
   /** Limits the entries for one name in a cache that never expires. */
-  private static final int SPELLINGS_MAX = 1_024;
+  private static final int LETTERS_MAX = 10;
 
-  /** It is static, because all clients share the cache. */
-  private static final AtomicInteger LOOKUPS = new AtomicInteger();
+  /** The spellings repeat after this time, which is longer than the cache keeps an address. */
+  private static final long CYCLE = 32 * Clock.SECOND;
 
   private final String host;
   private boolean isFirst = true;
@@ -49,7 +49,7 @@ final class Resolver {
       return InetAddress.getAllByName(host);
     }
     try {
-      InetAddress[] found = InetAddress.getAllByName(nextSpelling());
+      InetAddress[] found = InetAddress.getAllByName(currentSpelling());
       hasSpellingWorked = true;
       return found;
     } catch (UnknownHostException e) {
@@ -60,9 +60,10 @@ final class Resolver {
     }
   }
 
-  /** Each bit of a counter sets the case of one letter. The first letter is always upper case. */
-  private String nextSpelling() {
-    int bits = Math.floorMod(LOOKUPS.getAndIncrement(), SPELLINGS_MAX) << 1 | 1;
+  /** Each spelling has its own part of the cycle. A bit of its number sets the case of a letter. */
+  private String currentSpelling() {
+    long letterCount = Math.min(host.chars().filter(Character::isLetter).count(), LETTERS_MAX);
+    long bits = Math.floorMod(System.nanoTime(), CYCLE) / (CYCLE >> letterCount);
     char[] letters = host.toLowerCase(Locale.ROOT).toCharArray();
     for (int at = 0; at < letters.length; at++) {
       if (Character.isLetter(letters[at])) {

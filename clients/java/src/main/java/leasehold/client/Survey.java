@@ -92,6 +92,25 @@ final class Survey {
     names = addresses.stream().map(Name::new).toList();
   }
 
+  /** Takes over the addresses that a closed client has found, because DNS may fail by now. */
+  synchronized void inherit(Survey old) {
+    synchronized (old) {
+      for (int at = 0; at < names.size(); at++) {
+        Address address = names.get(at).address;
+        names.get(at).targets =
+            old.names.get(at).targets.stream()
+                .map(it -> new Target(new Endpoint(address, it.endpoint.ip, transport.threads)))
+                .toList();
+      }
+      startedAt = old.startedAt;
+    }
+    listEndpoints();
+  }
+
+  private void listEndpoints() {
+    endpoints = names.stream().flatMap(it -> it.targets.stream()).map(it -> it.endpoint).toList();
+  }
+
   /** Returns the endpoints in the order for retries. It is empty only before the first lookup. */
   List<Endpoint> endpoints() {
     return endpoints;
@@ -199,8 +218,7 @@ final class Survey {
           }
         }
         name.targets = found.stream().map(targets::get).toList();
-        endpoints =
-            names.stream().flatMap(it -> it.targets.stream()).map(it -> it.endpoint).toList();
+        listEndpoints();
       }
     }
     tasks.forEach(Runnable::run);

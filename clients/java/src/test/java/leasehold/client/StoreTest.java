@@ -41,6 +41,20 @@ class StoreTest {
   }
 
   @Test
+  void aClosedStoreKeepsWhatItKnowsAboutItsServers(TestCluster cluster, Leasehold client)
+      throws Exception {
+    try (var proxy = new Proxy(cluster.config().stores.get(0))) {
+      var store = new Store(cluster.config().stores(proxy.address(), proxy.address()));
+      FencedStore data = store.fenced(client.request("a").acquire());
+      data.put("status", "running");
+      store.close();
+      proxy.drops = request -> request.contains("/Status");
+      data.put("status", "saved");
+      assertEquals("saved", data.get("status").orElseThrow().text());
+    }
+  }
+
+  @Test
   void aListHasAllPages(Leasehold client, Store store) {
     FencedStore data = store.fenced(client.request("a").acquire());
     data.write(
