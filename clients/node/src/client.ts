@@ -9,6 +9,7 @@ import { type ClientConfig, withDefaults } from "./config.js";
 import { Context } from "./context.js";
 import { backgroundDeadline, Deadline } from "./deadline.js";
 import { LeaseLostError, outcomeUnknown } from "./errors.js";
+import { grantOfLock } from "./grant.js";
 import { endAfterWork, Lease, LeaseSet } from "./lease.js";
 import { type Holder, observe, toHolder } from "./observe.js";
 import { type AcquireOptions, checkOptions } from "./options.js";
@@ -241,6 +242,10 @@ export class Client implements AsyncDisposable {
     const sorted = [...new Set(resources.map(checkResource))].sort(byBytes);
     const [began, { counters }] = [monotonic(), this.#context];
     const acquire = new Acquisition(this.#context, this.#renewer, checkOptions(options)).acquireAll(sorted);
+    for (const name of options.wait ? sorted.filter(grantOfLock) : []) {
+      const problem = "leases are not reentrant, so its acquire waits until that lease ends";
+      this.#context.settings.logger.warn(`this process runs under \`leasehold lock\` for ${name}; ${problem}`);
+    }
     this.#acquires.add(acquire);
     try {
       const claims = await acquire;

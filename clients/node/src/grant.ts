@@ -51,12 +51,19 @@ export function grantFromEnv(): Grant {
   });
 }
 
-/** Like {@link grantFromEnv}, but it returns `undefined` if the environment has no valid grant. */
-export function grantOfLock(): Grant | undefined {
+/** Returns the grant of the innermost `leasehold lock` on this name that encloses the process, if there is one. */
+export function grantOfLock(fencedAs: string): Grant | undefined {
   try {
-    return process.env.LEASEHOLD_RESOURCE ? grantFromEnv() : undefined;
+    const innermost = process.env.LEASEHOLD_RESOURCE ? grantFromEnv() : undefined;
+    if (!innermost || innermost.fenced_as === fencedAs) return innermost;
+    for (const item of (process.env.LEASEHOLD_ENCLOSING ?? "").split("\t").reverse()) {
+      const [_session, _requestId, token, kind, proof, ...name] = item.split(":");
+      if (name.join(":") !== fencedAs) continue;
+      return checkGrant({ ...innermost, fenced_as: fencedAs, token: Number(token), proof, shared: kind === "shared" });
+    }
   } catch (error) {
-    if (error instanceof LeaseholdError) return undefined;
-    throw error;
+    // Variables that are no grant do not come from `leasehold lock`.
+    if (!(error instanceof LeaseholdError)) throw error;
   }
+  return undefined;
 }

@@ -33,6 +33,6 @@ export function heldGrants(fencedAs: string): Grant[] {
     if (grant && grant.token >= (newest.get(grant.cluster_id)?.token ?? 0)) newest.set(grant.cluster_id, grant);
   }
   if (newest.size > 0) return [...newest.values()];
-  const grant = grantOfLock();
-  return grant?.fenced_as === fencedAs ? [grant] : [];
+  const grant = grantOfLock(fencedAs);
+  return grant ? [grant] : [];
 }

@@ -78,7 +78,9 @@ export class Identity {
     // A store whose own database was replaced shows a restore, even while other stores are down.
     const ignoresDown = service === STORES && agreeing.some((it) => it.sharedId === this.id);
     const isDown = (it: Report) => (it.openSince ? time - it.openSince >= SILENCE : !it.id && !it.isForeign);
-    if (!id || !reports.every((it) => agreeing.includes(it) || (ignoresDown && isDown(it)))) return;
+    const isExcused = (it: Report) =>
+      isDown(it) && (ignoresDown || agreeing.some((other) => survey.isOneHost(it, other)));
+    if (!id || !reports.every((it) => agreeing.includes(it) || isExcused(it))) return;
     if (this.hasValidLease()) return;
     const [old, ended] = [this.id, this.#switch];
     [this.id, this.#switch] = [id, new AbortController()];

@@ -1,3 +1,4 @@
+import { isIP } from "node:net";
 import { inBackground } from "./background.js";
 import { monotonic, TICK } from "./clock.js";
 import type { Cluster } from "./cluster.js";
@@ -69,6 +70,16 @@ export class Survey {
   /** Whether no request and no first lookup is open. */
   get isComplete(): boolean {
     return this.#open.size === 0 && this.#cluster.names.every((name) => name.endpoints.length > 0 || name.failure);
+  }
+
+  /** Whether these are the only IPv4 and IPv6 address of a name, such as `localhost`. Often only one of them works. */
+  isOneHost(...reports: Report[]): boolean {
+    return this.#cluster.names.some(
+      ({ endpoints }) =>
+        endpoints.length === 2 &&
+        isIP(endpoints[0].ip) !== isIP(endpoints[1].ip) &&
+        endpoints.every((endpoint) => reports.some(({ address }) => address === endpoint.address)),
+    );
   }
 
   /** Starts a round, unless the last one is more recent than the interval. */
