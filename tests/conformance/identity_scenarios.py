@@ -1,9 +1,11 @@
 """The scenarios for the ids of clusters and databases: endpoints that disagree, and restores."""
 
+import socket
+
 from cluster import wait_for
 from driver import FOREVER, HOUR, expect
 from relay import REQUESTS
-from sandbox import ADDRESSES, Network
+from sandbox import ADDRESSES, NAME, Network, with_files
 from scenarios import scenario, wait_behind_rival
 from waiter_scenarios import REACTION_TIMEOUT
 
@@ -27,7 +29,9 @@ def a_new_client_refuses_the_endpoints_of_two_clusters(testbed):
 
 @scenario(79)
 def a_waiter_and_an_observer_follow_a_restored_cluster_after_the_last_lease(testbed):
-    cluster, driver = testbed.cluster, testbed.start_driver()
+    # As with `localhost`, the node listens on only one of the name's two addresses.
+    cluster, hosts = testbed.cluster, {"/etc/hosts": f"127.0.0.1 {NAME} localhost {socket.gethostname()}\n::1 {NAME}\n"}
+    driver = testbed.start_driver(with_files(testbed, hosts, testbed.command), ENDPOINTS=cluster.relays[0].address.replace("127.0.0.1", NAME))
     lease = driver.acquire("own", HOUR)
     held, waiter = wait_behind_rival(testbed, driver, "busy", HOUR)
     driver.send("observe", resource="busy").succeeds()

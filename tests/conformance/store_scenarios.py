@@ -201,3 +201,17 @@ def a_plain_read_under_a_lease_shuts_out_the_previous_holder(testbed):
     cluster.restart_store(testbed.stack, LEASEHOLD__FLOOR=str(lease.token + 2**45))
     driver.reads(name, "owner", "old")
     testbed.stays_held(0, lease)
+
+
+@scenario(85, has_store=True)
+def a_program_under_nested_locks_reads_with_the_outer_token_and_is_warned_if_it_waits_for_it(testbed):
+    cluster, name = testbed.cluster, "outer:1"
+    old = cluster.acquire(name)
+    write = {"resource": name, "token": old["token"], "proof": old["proof"], "mutations": []}
+    cluster.release(old)
+    driver = testbed.start_driver([cluster.binary, "lock", name, "--", cluster.binary, "lock", "inner", "--", *testbed.command])
+    driver.reads(name, "owner", None)
+    expect("code" in cluster.call_store("Write", ["STALE_TOKEN"], **write), "the previous holder has written after the read")
+    driver.start_acquire(name, wait=100).fails("WAIT_OVER")
+    wait_for(lambda: driver.warnings("not reentrant", name), "a warning")
+    testbed.stays_held(0, driver.acquire("other", HOUR))
