@@ -20,6 +20,11 @@ pub(crate) async fn as_work_of<T>(
     OUTER.scope(leases, work).await
 }
 
+/// Runs `call` as no lease's work, for a caller that ends the leases for which it waits.
+pub(crate) async fn outside_work<T>(call: impl Future<Output = T>) -> T {
+    OUTER.scope(Vec::new(), call).await
+}
+
 /// The valid leases on `resource` whose work the caller is, of any client. A slot does not count,
 /// because another slot can become free.
 pub(crate) fn outer_leases(resource: &str) -> Vec<Arc<HeldLease>> {

@@ -28,6 +28,7 @@ use std::time::Duration;
 use leasehold_types::{ClaimAnswer, ClaimState, FencingToken, Holder, exit_code, split_slot};
 use tokio::task::spawn_blocking;
 
+use crate::lease::nesting::outside_work;
 use crate::{Client, ClientConfig, LeaseGuard, ResourceStatus, StoreClient};
 use relay::Relay;
 
@@ -172,7 +173,7 @@ impl Cluster {
             if slots.is_some() {
                 end_others().await;
             }
-            let mut acquire = pin!(request.clone().into_future());
+            let mut acquire = pin!(outside_work(request.clone().into_future()));
             let lease = loop {
                 if let Ok(lease) = tokio::time::timeout(POLL_INTERVAL, &mut acquire).await {
                     break must("acquire the rival's lease", lease);
