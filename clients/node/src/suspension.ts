@@ -6,6 +6,8 @@ import { performance } from "node:perf_hooks";
 
 /** How much of a suspension can be missed, which is one step of `os.uptime()`. */
 export const RESOLUTION = 10;
+/** Without /proc/uptime, `os.uptime()` has only whole seconds. */
+const RESOLUTION_WITHOUT_FILE = 1000;
 /** A clock that falls back by more than this has a new origin. Less can be the rounding of a coarse clock. */
 const SETBACK_MIN = 2000;
 
@@ -72,6 +74,11 @@ export function suspendedTime(): number {
   const bootJump = bootClock.jump();
   const isSuspect = bootJump === undefined || bootJump > wallJump + 2 * RESOLUTION;
   const hasNewOrigin = isSuspect && (isFuse || hasUptimeChangedSource());
-  total += hasNewOrigin ? wallJump : (bootJump ?? wallJump);
+  // The wall clock says how long the suspension was, within the error of the boot clock.
+  const error = isUptimeReadable === false ? RESOLUTION_WITHOUT_FILE : 0;
+  total +=
+    hasNewOrigin || bootJump === undefined
+      ? wallJump
+      : Math.min(Math.max(wallJump, bootJump - error), bootJump + error);
   return total;
 }

@@ -24,6 +24,18 @@ describe("the runtime", { concurrency: 4 }, () => {
     await outputOf(startProgram(cluster, program));
   });
 
+  test("without /proc/uptime, a step of the uptime's seconds is no suspension", async (cluster) => {
+    const program = `import fs from "node:fs"; import os from "node:os"; import module from "node:module";
+      import { suspendedTime } from "../dist/suspension.js";
+      const { now } = Date;
+      fs.readFileSync = assert.fail;
+      module.syncBuiltinESMExports();
+      for (os.uptime of [() => 100, () => 101]) assert.ok(suspendedTime() < 10);
+      [os.uptime, Date.now] = [() => 101 + 3600, () => now() + ${HOUR}];
+      assert.ok(suspendedTime() > ${HOUR} - 10);`;
+    await outputOf(startProgram(cluster, program));
+  });
+
   test("a full thread pool delays neither a lookup nor a new bearer token", async ({ env }) => {
     const directory = mkdtempSync(`${tmpdir()}/leasehold-`);
     execFileSync(process.env.LEASEHOLD_BINARY, ["certs", `${directory}/certs`], { stdio: "ignore" });
