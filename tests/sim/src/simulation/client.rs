@@ -9,6 +9,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use leasehold_admin::Admin;
 use leasehold_client::internal::Random;
+use leasehold_client::internal::without_own_tokens;
 use leasehold_client::{Client, ClientConfig, Connector, LeaseGuard, StoreClient};
 use leasehold_raft::AsyncRuntime;
 use parking_lot::Mutex;
@@ -262,7 +263,8 @@ pub(crate) fn store_client_at(
         runtime: Arc::new(ProcessRuntime),
         ..ClientConfig::default()
     };
-    StoreClient::with_config(config).expect("a valid config")
+    // All simulated clients share this process, even those of other simulations.
+    without_own_tokens(&StoreClient::with_config(config).expect("a valid config"))
 }
 
 /// Forwards a client's history records to the simulator.

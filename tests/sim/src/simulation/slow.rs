@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_client::internal::Random;
+use leasehold_client::internal::without_own_tokens;
 use leasehold_client::{Client, ClientConfig, LeaseGuard, StoreClient};
 use leasehold_raft::Timing;
 
@@ -176,7 +177,7 @@ impl World {
             runtime: Arc::new(ProcessRuntime),
             ..ClientConfig::default()
         });
-        (leases.expect("a valid config"), store.expect("a valid config"))
+        (leases.expect("a valid config"), without_own_tokens(&store.expect("a valid config")))
     }
 }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use leasehold_client::internal::without_own_tokens;
 use leasehold_client::{Client, Error, LeaseGuard, Loss, LostReason, StoreClient};
 
 use super::increments::{Incrementer, WriteMode};
@@ -78,6 +79,8 @@ impl Worker {
         journal: Journal,
         random: fastrand::Rng,
     ) -> Self {
+        // The history records the token of each read, so the library must not add one.
+        let stores = stores.iter().map(without_own_tokens).collect();
         Self { workload, name, client, stores, journal, random, asked: 0, increments: 0 }
     }
 
