@@ -29,9 +29,18 @@ def a_new_client_refuses_the_endpoints_of_two_clusters(testbed):
 
 @scenario(79)
 def a_waiter_and_an_observer_follow_a_restored_cluster_after_the_last_lease(testbed):
-    # As with `localhost`, the node listens on only one of the name's two addresses.
-    cluster, hosts = testbed.cluster, {"/etc/hosts": f"127.0.0.1 {NAME} localhost {socket.gethostname()}\n::1 {NAME}\n"}
-    driver = testbed.start_driver(with_files(testbed, hosts, testbed.command), ENDPOINTS=cluster.relays[0].address.replace("127.0.0.1", NAME))
+    follows_a_restored_cluster(testbed, testbed.start_driver())
+
+
+@scenario(86)
+def one_address_of_a_name_with_two_address_families_is_enough_to_follow_a_restore(testbed):
+    hosts = {"/etc/hosts": f"127.0.0.1 {NAME} localhost {socket.gethostname()}\n::1 {NAME}\n"}
+    endpoint = testbed.cluster.relays[0].address.replace("127.0.0.1", NAME)
+    follows_a_restored_cluster(testbed, testbed.start_driver(with_files(testbed, hosts, testbed.command), ENDPOINTS=endpoint))
+
+
+def follows_a_restored_cluster(testbed, driver):
+    cluster = testbed.cluster
     lease = driver.acquire("own", HOUR)
     held, waiter = wait_behind_rival(testbed, driver, "busy", HOUR)
     driver.send("observe", resource="busy").succeeds()
