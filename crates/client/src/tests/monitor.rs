@@ -6,18 +6,10 @@ use std::time::Duration;
 use leasehold_clock::Clock;
 
 use super::support::fake_lease::FakeCluster;
-use super::support::{ManualClock, advance_clock_until, log, ms, until, within};
-use crate::{Client, LostReason};
+use super::support::{ManualClock, advance_clock_until, in_memory, log, ms, until, within};
+use crate::LostReason;
 
 const TTL: Duration = Duration::from_secs(9);
-
-fn in_memory() -> (FakeCluster, Client, Arc<ManualClock>) {
-    log::capture();
-    let clock = Arc::default();
-    let (cluster, config) = FakeCluster::in_memory(&clock);
-    cluster.serve_sessions();
-    (cluster, Client::new(config).unwrap(), clock)
-}
 
 #[tokio::test(start_paused = true)]
 async fn a_lease_that_is_never_polled_logs_its_notice_and_its_loss_with_the_last_error() {

@@ -9,19 +9,11 @@ use leasehold_types::{EndReason, Refusal, ResourceName, StoreRefusal};
 use tokio::time::sleep;
 
 use super::support::fake_lease::FakeCluster;
-use super::support::{ManualClock, advance_clock_until, log, ms, until, within};
+use super::support::{ManualClock, advance_clock_until, in_memory, log, ms, until, within};
 use crate::{Client, Error};
 
 const TTL: Duration = Duration::from_secs(9);
 const HOUR: Duration = Duration::from_secs(3_600);
-
-fn start() -> (FakeCluster, Client, Arc<ManualClock>) {
-    log::capture();
-    let clock = Arc::default();
-    let (cluster, config) = FakeCluster::in_memory(&clock);
-    cluster.serve_sessions();
-    (cluster, Client::new(config).unwrap(), clock)
-}
 
 fn in_lock_delay() -> Refusal {
     Refusal::InLockDelay { resource: ResourceName::new("r").unwrap(), remaining_ms: 1_000 }
@@ -40,7 +32,7 @@ async fn refused(
 
 #[tokio::test(start_paused = true)]
 async fn the_lock_delay_of_an_unused_grant_is_an_outage_until_it_must_have_passed() {
-    let world = start();
+    let world = in_memory();
     let expired = Refusal::Ended { why: EndReason::Expired };
     assert!(refused(&world, &[expired, in_lock_delay()]).await.is_outage());
     assert!(refused(&world, &[in_lock_delay()]).await.is_outage());
@@ -51,7 +43,7 @@ async fn the_lock_delay_of_an_unused_grant_is_an_outage_until_it_must_have_passe
 #[tokio::test(start_paused = true)]
 async fn the_lock_delay_of_a_lease_is_an_outage_only_if_the_lease_was_lost() {
     for is_lost in [true, false] {
-        let world @ (cluster, client, clock) = &start();
+        let world @ (cluster, client, clock) = &in_memory();
         let lease = within(client.acquire("r").ttl(TTL).hold_at_least(HOUR)).await.unwrap();
         clock.suspend(if is_lost { TTL } else { Duration::ZERO });
         assert_eq!(within(lease.release()).await.is_err(), is_lost);
@@ -63,7 +55,7 @@ async fn the_lock_delay_of_a_lease_is_an_outage_only_if_the_lease_was_lost() {
 
 #[tokio::test(start_paused = true)]
 async fn a_lost_lease_that_keeps_its_claim_is_an_outage_and_a_valid_one_is_held() {
-    let (_cluster, client, _) = start();
+    let (_cluster, client, _) = in_memory();
     let lease = within(client.acquire("r")).await.unwrap();
     assert!(within(client.acquire("r")).await.unwrap_err().is_held());
     lease.loss_reporter().report(&StoreRefusal::BelowFloor { token: 1, floor: 9 }.into());
@@ -73,7 +65,7 @@ async fn a_lost_lease_that_keeps_its_claim_is_an_outage_and_a_valid_one_is_held(
 
 #[tokio::test(start_paused = true)]
 async fn work_does_not_wait_for_its_own_resource_but_concurrent_work_does() {
-    let (_cluster, client, clock) = start();
+    let (_cluster, client, clock) = in_memory();
     tokio::spawn(async move { advance_clock_until("the end", &clock, ms(2), || None::<()>).await });
     let request = || client.acquire("r").wait(Duration::MAX);
     let nested = within(request().run(async |_| request().await)).await.unwrap_err();
@@ -88,7 +80,7 @@ async fn work_does_not_wait_for_its_own_resource_but_concurrent_work_does() {
 
 #[tokio::test(start_paused = true)]
 async fn waiters_warn_once_about_a_lease_of_their_own_client() {
-    let (cluster, client, clock) = start();
+    let (cluster, client, clock) = in_memory();
     let _lease = within(client.acquire("r")).await.unwrap();
     let _waiters = [(); 2].map(|()| tokio::spawn(client.acquire("r").wait(HOUR).into_future()));
     until("the queue", || (cluster.claims("r").len() == 3).then_some(())).await;

@@ -1,20 +1,11 @@
 //! `run` ends its lease in the right way, and reports each interruption as a loss.
 
 use std::future::pending;
-use std::sync::Arc;
 
 use super::support::fake_lease::FakeCluster;
-use super::support::{ManualClock, log, ms, until, within};
+use super::support::{in_memory, log, ms, until, within};
 use crate::lease::message::Command;
-use crate::{Client, Error, LeaseGuard, LostReason};
-
-fn start() -> (FakeCluster, Client, Arc<ManualClock>) {
-    log::capture();
-    let clock = Arc::default();
-    let (cluster, config) = FakeCluster::in_memory(&clock);
-    cluster.serve_sessions();
-    (cluster, Client::new(config).unwrap(), clock)
-}
+use crate::{Error, LeaseGuard, LostReason};
 
 /// Whether the lease was released, and not abandoned.
 fn was_released(cluster: &FakeCluster) -> bool {
@@ -29,7 +20,7 @@ fn lost_reason(result: Result<(), Error>) -> LostReason {
 #[tokio::test(start_paused = true)]
 async fn finished_work_releases_the_lease_and_failed_work_abandons_it() {
     for result in [Ok(7), Err(Error::Closed)] {
-        let ((cluster, client, _), returned) = (start(), result.clone());
+        let ((cluster, client, _), returned) = (in_memory(), result.clone());
         let task = tokio::spawn(async move {
             let work = async |lease: &LeaseGuard| {
                 assert!(client.acquire(lease.resource()).await.unwrap_err().is_held());
@@ -50,7 +41,7 @@ async fn a_stop_notice_cancels_the_work_before_the_lease_ends() {
             self.0.check().unwrap();
         }
     }
-    let (cluster, client, clock) = start();
+    let (cluster, client, clock) = in_memory();
     let run = client.acquire("r").max_hold(ms(100)).run(async |lease| {
         let _work = Work(lease);
         clock.advance(ms(100));
@@ -64,7 +55,7 @@ async fn a_stop_notice_cancels_the_work_before_the_lease_ends() {
 #[tokio::test(start_paused = true)]
 async fn work_that_succeeds_after_a_stop_notice_or_a_loss_is_reported_as_lost() {
     for pause in [100, 60_000] {
-        let (_cluster, client, clock) = start();
+        let (_cluster, client, clock) = in_memory();
         let run = client.acquire("r").max_hold(ms(100)).run(async |_| {
             clock.advance(ms(pause));
             Ok(())
@@ -76,7 +67,7 @@ async fn work_that_succeeds_after_a_stop_notice_or_a_loss_is_reported_as_lost() 
 
 #[tokio::test(start_paused = true)]
 async fn a_release_after_a_stop_notice_is_a_loss_only_if_it_is_reported_as_an_interruption() {
-    let (_cluster, client, clock) = start();
+    let (_cluster, client, clock) = in_memory();
     let lease = within(client.acquire("r").max_hold(ms(100))).await.unwrap();
     crate::internal::report_interruption(&lease);
     clock.advance(ms(100));
@@ -89,7 +80,7 @@ async fn a_release_after_a_stop_notice_is_a_loss_only_if_it_is_reported_as_an_in
 #[tokio::test(start_paused = true)]
 async fn closing_the_client_or_dropping_the_future_cancels_the_work_and_abandons_the_lease() {
     for closes in [true, false] {
-        let (cluster, client, _) = start();
+        let (cluster, client, _) = in_memory();
         let (started, has_started) = tokio::sync::oneshot::channel();
         let task = tokio::spawn(client.acquire("r").run(async move |_| {
             started.send(()).unwrap();
@@ -109,7 +100,7 @@ async fn closing_the_client_or_dropping_the_future_cancels_the_work_and_abandons
 
 #[tokio::test(start_paused = true)]
 async fn finished_work_succeeds_even_if_its_release_is_not_confirmed() {
-    let (cluster, client, _) = start();
+    let (cluster, client, _) = in_memory();
     let run = client.acquire("r").run(async |_| {
         cluster.inject_fault(1, |faults| faults.mute = true);
         Ok::<_, Error>(7)

@@ -1,13 +1,14 @@
 //! Tests the session with a fake cluster on loopback. The test sets the clock, and no test measures
 //! real time.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use super::support::fake_lease::{CLUSTER_ID, FakeCluster};
-use super::support::{ManualClock, advance_clock_until, client, lost_reason, ms, until, within};
+use super::support::{
+    ManualClock, advance_clock_until, client, in_memory, lost_reason, ms, until, within,
+};
 use crate::lease::message::Command;
-use crate::{Client, Error, LeaseState, LostReason};
+use crate::{Error, LeaseState, LostReason};
 use futures_util::FutureExt;
 use leasehold_clock::Clock;
 use leasehold_types::{
@@ -30,13 +31,6 @@ fn rival_acquire(resource: &str, id: u8, wait_ms: u64) -> Command {
         principal: Default::default(),
         connection: Default::default(),
     })
-}
-
-fn in_memory() -> (FakeCluster, Client, Arc<ManualClock>) {
-    let clock = Arc::default();
-    let (cluster, config) = FakeCluster::in_memory(&clock);
-    cluster.serve_sessions();
-    (cluster, Client::new(config).unwrap(), clock)
 }
 
 fn some_if(condition: bool) -> Option<()> {

@@ -56,6 +56,15 @@ pub fn lost_reason<T: std::fmt::Debug>(result: Result<T, Error>) -> LostReason {
     }
 }
 
+/// A client of a fake cluster in memory, with their clock. The log is captured.
+pub fn in_memory() -> (fake_lease::FakeCluster, Client, Arc<ManualClock>) {
+    log::capture();
+    let clock = Arc::default();
+    let (cluster, config) = fake_lease::FakeCluster::in_memory(&clock);
+    cluster.serve_sessions();
+    (cluster, Client::new(config).expect("a good configuration"), clock)
+}
+
 /// A client with these endpoints and this clock.
 pub fn client(endpoints: Vec<String>, clock: &Arc<ManualClock>) -> Client {
     let config = ClientConfig {
