@@ -220,7 +220,7 @@ impl<T> AcquireBuilder<T> {
     pub(crate) async fn claim(
         &self,
         resource: &str,
-        waited: Duration,
+        mut waited: Duration,
     ) -> Result<LeaseGuard, Error> {
         let _timer = self.client.monitor().begin_wait();
         if !self.wait.is_zero() {
@@ -232,7 +232,8 @@ impl<T> AcquireBuilder<T> {
             }
             let outer = outer_leases(resource);
             if !outer.is_empty()
-                && let Some(answer) = Box::pin(self.claim_nested(resource, outer)).await
+                && let Some(answer) =
+                    Box::pin(self.claim_nested(resource, outer, &mut waited)).await
             {
                 return answer;
             }
@@ -257,17 +258,23 @@ impl<T> AcquireBuilder<T> {
     }
 
     /// Tries once, for the work of the `outer` leases. `None` if the caller may wait after all,
-    /// because these leases are of another cluster, or the cluster has not answered.
+    /// because these leases are of another cluster, or the cluster has not answered. The try counts
+    /// towards `waited`.
     async fn claim_nested(
         &self,
         resource: &str,
         outer: Vec<Arc<HeldLease>>,
+        waited: &mut Duration,
     ) -> Option<Result<LeaseGuard, Error>> {
+        let runtime = &self.client.config().runtime;
+        let began = runtime.now();
         let answer = self.claim_within(resource, Duration::ZERO).await;
+        *waited += runtime.now() - began;
         let is_own = |id| self.client.identity().is_own_cluster(id);
         let blocks_itself = outer.iter().any(|lease| lease.cluster_id.as_ref().is_some_and(is_own));
         match answer {
-            Err(error) if !blocks_itself && (error.is_held() || error.is_outage()) => None,
+            Err(error) if !blocks_itself && error.is_held() => None,
+            Err(error) if !blocks_itself && error.is_outage() && *waited < self.wait => None,
             Err(error) if error.is_held() => {
                 let error = wait_over(resource, Duration::ZERO, error, true);
                 tracing::warn!("the work of a lease cannot wait for its own resource: {error}");

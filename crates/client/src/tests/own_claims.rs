@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::join;
+use leasehold_clock::Clock;
 use leasehold_types::{EndReason, Refusal, ResourceName, StoreRefusal};
 use tokio::time::sleep;
 
@@ -90,4 +91,18 @@ async fn waiters_warn_once_about_a_lease_of_their_own_client() {
     let has_renewed = || (cluster.renewals().len() >= enough).then_some(());
     advance_clock_until("more renewals", &clock, ms(20), has_renewed).await;
     assert_eq!(log::lines("not reentrant").len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_try_of_a_nested_acquire_counts_towards_its_deadline() {
+    let ((_cluster, outer, _), (silent, inner, clock)) = (in_memory(), in_memory());
+    silent.inject_fault(1, |faults| faults.down = true);
+    let (began, limit) = (clock.read(), inner.config().request_timeout + ms(2_000));
+    let ticking = Arc::clone(&clock);
+    tokio::spawn(
+        async move { advance_clock_until("the end", &ticking, ms(2), || None::<()>).await },
+    );
+    let nested = outer.acquire("r").run(async |_| inner.acquire("r").wait(ms(1_000)).await);
+    assert!(within(nested).await.unwrap_err().is_outage());
+    assert!(clock.read().holder_elapsed_since(&began) < limit);
 }
