@@ -102,4 +102,16 @@ pub use mark::{Admission, Mark};
 pub use stale::Stale;
 
 /// The same rule for PostgreSQL: a script that installs it, with the tables of the store.
-pub const POSTGRESQL: &str = include_str!("../postgresql.sql");
+pub const POSTGRESQL: &str = concat!(
+    include_str!("../postgresql/begin.sql"),
+    include_str!("../postgresql/tables.sql"),
+    include_str!("../postgresql/location.sql"),
+    include_str!("../postgresql/floors.sql"),
+    include_str!("../postgresql/fence.sql"),
+    include_str!("../postgresql/commit.sql"),
+    include_str!("../postgresql/prune.sql"),
+    include_str!("../postgresql/protect.sql"),
+    include_str!("../postgresql/raise_floor.sql"),
+    include_str!("../postgresql/privileges.sql"),
+    include_str!("../postgresql/protected_tables.sql"),
+);

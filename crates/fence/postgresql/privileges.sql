@@ -1,0 +1,32 @@
+revoke all on all functions in schema leasehold from public;
+
+-- Default privileges of the database may have given the new tables to an application, which could then delete its marks.
+do $$ declare
+  grantee text;
+begin
+  for grantee in
+    select distinct case when a.grantee = 0 then 'public' else a.grantee::regrole::text end
+      from pg_default_acl, aclexplode(defaclacl) as a
+     where current_setting('leasehold.is_new')::boolean and defaclrole::regrole::text = quote_ident(current_user) and a.grantee <> defaclrole
+  loop
+    execute format('revoke all on all tables in schema leasehold from %1$s; revoke all on all sequences in schema leasehold from %1$s; '
+                   'revoke all on all functions in schema leasehold from %1$s', grantee);
+  end loop;
+  -- With CREATE or TRIGGER, a role could add a trigger or a function of the same name, which would run with the privileges of the
+  -- owner.
+  for grantee in
+    select distinct case when a.grantee = 0 then 'public' else a.grantee::regrole::text end
+      from (select nspowner, nspacl from pg_namespace where nspname = 'leasehold' union all
+            select relowner, relacl from pg_class where relnamespace = 'leasehold'::regnamespace) as o (owner, acl), aclexplode(acl) as a
+     where a.privilege_type in ('CREATE', 'TRIGGER') and a.grantee <> owner
+  loop
+    execute format('revoke create on schema leasehold from %1$s cascade; '
+                   'revoke trigger on all tables in schema leasehold from %1$s cascade', grantee);
+  end loop;
+end $$;
+
+-- Only roles with usage on the schema can call these. The first two need the privileges of `fence`, the next three need those for the
+-- triggers of a table, and the last two change nothing.
+grant execute on function leasehold.fence_leases, leasehold.prune_at_commit, leasehold.protect, leasehold.unprotect,
+  leasehold.refuse_unfenced, leasehold.timeline, leasehold.wait_for_standbys to public;
+commit;
