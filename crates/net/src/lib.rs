@@ -28,3 +28,4 @@ pub use tls::config::{
     provider as tls_provider,
 };
 pub use tls::dates::check_ca_replacement;
+pub use tls::flaw::{CertificateFlaw, rustls_cause};

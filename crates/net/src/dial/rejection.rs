@@ -33,6 +33,8 @@ pub enum TlsRejection {
     NoCertificate,
     /// The server does not trust the client's certificate.
     UntrustedCertificate,
+    /// The client's certificate cannot be used, whichever CA the server trusts.
+    UnsuitableCertificate,
     /// The client's certificate has expired, or is not valid yet.
     ExpiredCertificate,
 }
@@ -48,6 +50,10 @@ impl TlsRejection {
             }
             Self::NoCertificate => "the server requires a client certificate",
             Self::UntrustedCertificate => "the server does not trust the client certificate",
+            Self::UnsuitableCertificate => {
+                "the server refuses the client certificate, which may be marked as a CA, or lack \
+                 the extendedKeyUsage clientAuth"
+            }
             Self::ExpiredCertificate => "the client certificate has expired, or is not valid yet",
         }
     }
@@ -59,6 +65,9 @@ impl TlsRejection {
             Self::NoCertificate => "set LEASEHOLD_CERT and LEASEHOLD_KEY",
             Self::UntrustedCertificate => {
                 "set LEASEHOLD_CERT and LEASEHOLD_KEY to a certificate from the server's `tls.ca`"
+            }
+            Self::UnsuitableCertificate => {
+                "set LEASEHOLD_CERT to a certificate with CA:FALSE and clientAuth"
             }
             Self::ExpiredCertificate => "replace the files in LEASEHOLD_CERT and LEASEHOLD_KEY",
         }
@@ -76,9 +85,10 @@ impl TlsRejection {
             Alert::UnknownCA
             | Alert::DecryptError
             | Alert::BadCertificate
-            | Alert::UnsupportedCertificate
-            | Alert::CertificateRevoked
-            | Alert::CertificateUnknown => Some(Self::UntrustedCertificate),
+            | Alert::CertificateRevoked => Some(Self::UntrustedCertificate),
+            Alert::UnsupportedCertificate | Alert::CertificateUnknown => {
+                Some(Self::UnsuitableCertificate)
+            }
             _ => None,
         }
     }

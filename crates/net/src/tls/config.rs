@@ -19,6 +19,7 @@ use tokio_rustls::rustls::{ClientConfig, Error, RootCertStore};
 
 use crate::reload::{LoadError, Reloadable, redact_if_secret};
 use crate::tls::dates::{check_ca_replacement, check_chain_replacement};
+use crate::tls::flaw::{CertificateFlaw, explain_handshake};
 
 /// The files for one side of a TLS connection, all in PEM format. End with
 /// `..TlsFiles::default()`, because later versions can add fields.
@@ -46,13 +47,22 @@ pub enum BadTls {
     },
     /// A certificate or key cannot be used.
     #[error(transparent)]
-    Tls(#[from] Error),
+    Tls(Error),
+    /// This side's own certificate cannot be used.
+    #[error(transparent)]
+    Flaw(CertificateFlaw),
     /// The CAs cannot be used.
     #[error("the CA cannot be used")]
     Ca(#[from] VerifierBuilderError),
     /// A path is missing.
     #[error("{0} is missing")]
     Missing(&'static str),
+}
+
+impl From<Error> for BadTls {
+    fn from(error: Error) -> Self {
+        CertificateFlaw::of(&error).map_or(Self::Tls(error), Self::Flaw)
+    }
 }
 
 /// A client or server TLS configuration, with its certificates for diagnostics.
@@ -107,6 +117,7 @@ impl TlsClient {
         tokio_rustls::TlsConnector::from(self.config.get().config.clone())
             .connect(name, stream)
             .await
+            .map_err(explain_handshake)
     }
 }
 

@@ -2,3 +2,4 @@
 
 pub(crate) mod config;
 pub(crate) mod dates;
+pub(crate) mod flaw;
