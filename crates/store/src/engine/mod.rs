@@ -81,6 +81,9 @@ pub(crate) trait Engine: Debug + Send + Sync {
         floor: FencingToken,
     ) -> Result<Option<String>, Fault>;
 
+    /// The prefixes whose floor is at most `floor`, in order.
+    async fn pruned_prefixes(&self, floor: FencingToken) -> Result<Vec<String>, Fault>;
+
     /// The main limits, and how much of each is in use.
     async fn limits(&self) -> Vec<(Limit, usize)>;
 

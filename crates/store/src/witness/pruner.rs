@@ -12,7 +12,7 @@ use std::time::Duration;
 use leasehold_types::{ClusterId, FencingToken, Source};
 
 use super::{POLL_INTERVAL, Witness};
-use crate::engine::AnyError;
+use crate::engine::{AnyError, Engine};
 use crate::rules::{Prune, PruneResult, Request};
 
 /// A prune waits for at least this many new marks, unless the store's limits are small.
@@ -100,25 +100,42 @@ impl Pruner {
             }
         });
         listing.await?;
+        let step = |prefix: &str| {
+            let (prefix, cluster_id) = (prefix.to_owned(), cluster_id.clone());
+            Prune { prefix, floor, cluster_id, after: String::new() }
+        };
         let (mut name, mut deleted) = (String::new(), 0);
         while let Some(found) = engine.next_unused_mark(name, floor).await? {
             name = found;
-            let Some(prefix) = free_prefix(&name, &old).map(str::to_owned) else { continue };
-            let mut step =
-                Prune { prefix, floor, cluster_id: cluster_id.clone(), after: String::new() };
-            loop {
-                let result = Arc::new(OnceLock::<PruneResult>::new());
-                engine.apply(Source::NODE, Request::Prune(step.clone(), result.clone())).await?;
-                let result = result.get().expect("the engine fills it in before it answers");
-                (deleted, step.after) = (deleted + result.deleted, result.next.clone());
-                if step.after.is_empty() {
-                    break;
-                }
+            if let Some(prefix) = free_prefix(&name, &old) {
+                deleted += prune_prefix(&**engine, step(prefix)).await?;
+            }
+        }
+        // Merges the floors around a lease that has ended, because it may have left no unused mark.
+        let pruned = engine.pruned_prefixes(floor).await?;
+        let free = Vec::from_iter(pruned.iter().filter_map(|prefix| free_prefix(prefix, &old)));
+        for same in free.chunk_by(PartialEq::eq) {
+            if let [prefix, _, ..] = same {
+                deleted += prune_prefix(&**engine, step(prefix)).await?;
             }
         }
         let kept = witness.store.counters().await?.resources;
         tracing::debug!(deleted, kept, %floor, "pruned marks");
         Ok(Pruned { deleted, kept, leases })
+    }
+}
+
+/// Runs all steps of a prune. Returns the number of deleted marks.
+async fn prune_prefix(engine: &dyn Engine, mut step: Prune) -> Result<u64, AnyError> {
+    let mut deleted = 0;
+    loop {
+        let result = Arc::new(OnceLock::<PruneResult>::new());
+        engine.apply(Source::NODE, Request::Prune(step.clone(), result.clone())).await?;
+        let result = result.get().expect("the engine fills it in before it answers");
+        (deleted, step.after) = (deleted + result.deleted, result.next.clone());
+        if step.after.is_empty() {
+            return Ok(deleted);
+        }
     }
 }
 

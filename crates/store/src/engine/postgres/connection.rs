@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::AtomicBool;
 
 use futures_util::future::{join3, try_join_all};
 use tokio_postgres::row::RowIndex;
@@ -44,8 +44,6 @@ pub(super) type Connection = Arc<Session>;
 pub(super) struct Session {
     pub(super) client: Client,
     pub(super) sql: Statements,
-    /// How many warnings the server has sent. A warning arrives before its statement's response.
-    pub(super) warnings: Arc<AtomicU64>,
     /// Whether `wait_for_mark` has left a transaction open that holds the lock on a high-water
     /// mark.
     pub(super) holds_mark: AtomicBool,
@@ -86,9 +84,9 @@ impl Session {
         }
     }
 
-    /// Whether a commit will wait for a standby, or need not because of
-    /// `postgres.allow_unreplicated`. `standbys` is the server's `synchronous_standby_names`, which
-    /// can change at any time.
+    /// Whether a commit should wait for a standby, or need not because of
+    /// `postgres.allow_unreplicated`. `standbys` is the server's `synchronous_standby_names`. This
+    /// only refuses a write early: the proof comes after the commit.
     pub(super) fn waits_for_standby(&self, standbys: &str) -> bool {
         self.allow_unreplicated || !standbys.trim().is_empty()
     }
@@ -162,8 +160,6 @@ statements! {
     /// The floors above the token $2 that apply to one of the resources $1.
     floors: "select prefix, floor from leasehold.prefix_floor where floor > $2
              and exists (select from unnest($1::text[]) as r where starts_with(r, prefix))";
-    /// The only statement that runs outside a transaction, and so without [`SETTINGS`].
-    standbys: "select pg_catalog.current_setting('synchronous_standby_names')";
     /// The versions and lengths of values. The `limit` clause forces one index lookup for each key,
     /// even if the table is still small.
     stats: "select v.resource, v.key, v.version, octet_length(v.bytes)::int8
@@ -263,6 +259,7 @@ statements! {
     next_unused_mark: "select resource from leasehold.mark m where resource > $1 and token < $2
                        and not exists (select from leasehold.value v where v.resource = m.resource)
                        order by resource limit 1";
+    pruned_prefixes: "select prefix from leasehold.prefix_floor where floor <= $1 order by prefix";
     /// Locks the high-water marks in $1 whose token is below $2, skipping locked rows.
     lock_old: "select resource from leasehold.mark where resource = any($1) and token < $2
                for update skip locked";

@@ -4,16 +4,16 @@
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures_util::StreamExt;
-use futures_util::future::try_join;
+use futures_util::future::{try_join, try_join3};
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use leasehold_types::{BadField, with_causes};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep, timeout_at};
-use tokio_postgres::error::{Severity, SqlState};
+use tokio_postgres::error::SqlState;
 use tokio_postgres::tls::NoTls;
 use tokio_postgres::{AsyncMessage, Client, Config, Error, Socket};
 use tracing::{debug, warn};
@@ -22,6 +22,7 @@ use super::connection::{Connection, READ_ONLY, Session, Statements, begin, numbe
 use super::error::{ConnectError, TransactionError};
 use super::identity::Identity;
 use super::servers::{configure, uses_tcp};
+use super::standbys::check_visible;
 use super::tls::Tls;
 use crate::engine::PostgresConfig;
 
@@ -145,8 +146,8 @@ impl Connector {
             && session.timeline >= self.identity.timeline.load(Ordering::SeqCst).max(1)
     }
 
-    /// Opens a connection to one server. Also returns the counter of its warnings.
-    async fn open(&self, at: usize) -> Result<(Client, Arc<AtomicU64>), ConnectError> {
+    /// Opens a connection to one server.
+    async fn open(&self, at: usize) -> Result<Client, ConnectError> {
         let config = &self.servers[at];
         let opened = match &self.tls {
             None => config.connect(NoTls).await.map(drive),
@@ -156,11 +157,11 @@ impl Connector {
     }
 
     async fn connect_to(&self, at: usize) -> Result<Session, ConnectError> {
-        let (client, warnings) = if self.is_checked[at].load(Ordering::SeqCst) {
+        let client = if self.is_checked[at].load(Ordering::SeqCst) {
             self.open(at).await?
         } else {
-            let (opened, (other, _)) = try_join(self.open(at), self.open(at)).await?;
-            if !supports_prepared_statements(&opened.0, &other).await? {
+            let (opened, other) = try_join(self.open(at), self.open(at)).await?;
+            if !supports_prepared_statements(&opened, &other).await? {
                 return Err(ConnectError::Pooler(None));
             }
             self.is_checked[at].store(true, Ordering::SeqCst);
@@ -180,16 +181,21 @@ impl Connector {
             return Err(ConnectError::Superuser(owner));
         }
         let sql = Statements::prepare(&client).await?;
-        let (state, ()) =
-            try_join(client.query_opt(&sql.state, &[]), client.batch_execute("commit")).await?;
+        let commit = client.batch_execute("commit");
+        let (state, visible, ()) =
+            try_join3(client.query_opt(&sql.state, &[]), check_visible(&client).map(Ok), commit)
+                .await?;
         let state = state.ok_or(ConnectError::Tables(None))?;
         self.identity.check(&state)?;
-        let (allow_unreplicated, standbys, timeline) =
+        let (allow_unreplicated, standbys, timeline): (_, String, _) =
             (self.allow_unreplicated, state.get("standbys"), number(&state, "timeline"));
+        // Without the setting, `ConnectError::Single` is the more useful error.
+        if !allow_unreplicated && !standbys.is_empty() {
+            visible?;
+        }
         Ok(Session {
             client,
             sql,
-            warnings,
             holds_mark: false.into(),
             allow_unreplicated,
             standbys,
@@ -276,12 +282,10 @@ async fn session_of(client: &Client) -> Result<i32, Error> {
     Ok(client.query_typed_one("select pg_catalog.pg_backend_pid()", &[]).await?.get(0))
 }
 
-/// Starts a task that drives a connection, and counts its warnings.
+/// Starts a task that drives a connection, and logs its warnings.
 fn drive<T: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     (client, mut connection): (Client, tokio_postgres::Connection<Socket, T>),
-) -> (Client, Arc<AtomicU64>) {
-    let warnings = Arc::new(AtomicU64::new(0));
-    let count = warnings.clone();
+) -> Client {
     tokio::spawn(async move {
         while let Some(message) = poll_fn(|context| connection.poll_message(context)).await {
             let notice = match message {
@@ -293,12 +297,9 @@ fn drive<T: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
             };
             // Ignores the harmless warning about a rollback outside a transaction.
             if *notice.code() != SqlState::NO_ACTIVE_SQL_TRANSACTION {
-                if notice.parsed_severity() == Some(Severity::Warning) {
-                    count.fetch_add(1, Ordering::SeqCst);
-                }
                 warn!(%notice, "warning from the database");
             }
         }
     });
-    (client, warnings)
+    client
 }

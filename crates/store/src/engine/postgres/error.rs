@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use leasehold_net::rustls_cause;
 use leasehold_types::{Fault, with_causes};
 use tokio_postgres::Error;
 use tokio_postgres::error::{Severity, SqlState};
 
+use super::tls::certificate_advice;
 use crate::fault::StorageFault;
 
 const POOLER: &str = "postgres.url points to a connection pooler that does not keep prepared \
@@ -45,9 +47,15 @@ pub(super) enum ConnectError {
     #[error(
         "the database does not wait for a standby, so writes would be lost if the primary fails: \
          set `synchronous_standby_names` in PostgreSQL, or `postgres.allow_unreplicated = true` \
-         in the store's config if there is no standby"
+         in the store's config if there is no standby, or if a managed service replicates the \
+         storage, as Aurora, RDS and Cloud SQL do"
     )]
     Single,
+    #[error(
+        "the store cannot check that a standby has its writes, because the owner of the schema \
+         leasehold may not read pg_stat_replication: run `grant pg_read_all_stats to {0}`"
+    )]
+    HiddenStandbys(String),
     #[error("{READ_ONLY}")]
     ReadOnly,
     #[error(
@@ -78,7 +86,10 @@ impl From<Error> for ConnectError {
             Some(
                 &SqlState::UNDEFINED_TABLE
                 | &SqlState::UNDEFINED_COLUMN
-                | &SqlState::INVALID_SCHEMA_NAME,
+                | &SqlState::INVALID_SCHEMA_NAME
+                // Aurora refuses a function that an earlier version of the schema calls.
+                | &SqlState::FEATURE_NOT_SUPPORTED
+                | &SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE,
             ) => Self::Tables(Some(error)),
             _ => Self::Connect(error),
         }
@@ -97,17 +108,15 @@ fn is_from_pooler(error: &Error) -> bool {
     })
 }
 
-/// Explains a connection failure, naming the options that may have caused it. The driver's errors
-/// differ only in their messages.
+/// Explains a connection failure, naming the options that may have caused it. The driver's own
+/// errors differ only in their messages.
 fn explain_connect(error: &Error) -> String {
     let why = with_causes(error);
-    let advice = if why.contains("invalid peer certificate") {
-        "the store checks the certificate with every `sslmode`: put the CA of your provider into \
-         `postgres.ca` or `sslrootcert`, and use `sslmode=verify-ca` if the certificate has \
-         another name"
+    let advice = if let Some(advice) = rustls_cause(error).and_then(certificate_advice) {
+        return format!("{why}; {advice}");
     } else if why.contains("TLS handshake") {
-        "the server needs TLS 1.3, and `sslnegotiation=direct` needs PostgreSQL 17; for plain \
-         text, use `sslmode=disable`"
+        "the server needs TLS 1.3 and an RSA, P-256, P-384 or Ed25519 key, and \
+         `sslnegotiation=direct` needs PostgreSQL 17; for plain text, use `sslmode=disable`"
     } else if why.contains("channel binding") {
         "`channel_binding=require` needs a login with SCRAM, and an RSA or ECDSA certificate"
     } else {

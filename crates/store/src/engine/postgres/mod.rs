@@ -1,7 +1,7 @@
 //! The "postgres" engine: the data lives in a PostgreSQL database, and the store is stateless. So
 //! any number of stores can serve one database.
 //!
-//! `crates/fence/postgresql.sql` creates the tables. A transaction locks the high-water marks of
+//! `crates/fence/postgresql` creates the tables. A transaction locks the high-water marks of
 //! its resources, then [`crate::rules`] evaluates the requests, as for every engine. No decision
 //! depends on data that another transaction could still change or lose:
 //!
@@ -9,8 +9,7 @@
 //!   before it began.
 //! * Retried writes and reads with a token lock the high-water mark as well. So their responses
 //!   wait until the data that they depend on is durable.
-//! * A commit that raises a warning has an unknown outcome. PostgreSQL warns, but reports success,
-//!   if the wait for the standby was cancelled. The store itself never cancels anything.
+//! * A commit has an unknown outcome until the synchronous standbys have confirmed it.
 
 mod connection;
 mod connector;
@@ -19,6 +18,7 @@ mod identity;
 mod restore;
 mod rows;
 mod servers;
+mod standbys;
 mod tls;
 mod transaction;
 mod url;
@@ -244,6 +244,15 @@ impl Engine for Postgres {
             let row =
                 session.read(client.query_opt(&sql.next_unused_mark, &[&after, &floor])).await?;
             Ok(row.map(|row| row.get(0)))
+        });
+        Ok(found.await?)
+    }
+
+    async fn pruned_prefixes(&self, floor: FencingToken) -> Result<Vec<String>, Fault> {
+        let found = self.run(Source::NODE, false, move |session| async move {
+            let (client, sql, floor) = (&session.client, &session.sql, signed(floor.get()));
+            let rows = session.read(client.query(&sql.pruned_prefixes, &[&floor])).await?;
+            Ok(rows.iter().map(|row| row.get(0)).collect())
         });
         Ok(found.await?)
     }

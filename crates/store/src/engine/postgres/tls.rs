@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use leasehold_access::CertificateFields;
 use leasehold_net::{
-    LoadError, Reloadable, certificates_from_pem, check_ca_replacement, tls_provider,
+    CertificateFlaw, LoadError, Reloadable, certificates_from_pem, check_ca_replacement,
+    tls_provider,
 };
 use tokio_postgres_rustls::MakeRustlsConnect;
 use tokio_rustls::rustls::client::danger::{
@@ -58,6 +59,36 @@ impl Tls {
     pub(super) fn adapter(&self) -> MakeRustlsConnect {
         MakeRustlsConnect::new(ClientConfig::clone(&self.0.get()))
     }
+}
+
+/// What to do about a certificate that the [`Verifier`] has refused.
+pub(super) fn certificate_advice(error: &Error) -> Option<String> {
+    use CertificateError as Bad;
+    let Error::InvalidCertificate(bad) = error else { return None };
+    let advice = match (bad, CertificateFlaw::of(error)) {
+        (Bad::NotValidForName | Bad::NotValidForNameContext { .. }, _) => {
+            "the certificate is for another host: use its name in postgres.url, or \
+             `sslmode=verify-ca` with its CA in `postgres.ca` or `sslrootcert`"
+        }
+        (_, Some(flaw)) => {
+            let pin = "put the certificate itself into `postgres.ca` or `sslrootcert`";
+            return Some(format!("{flaw}, or {pin}"));
+        }
+        (Bad::Expired | Bad::ExpiredContext { .. }, _) => "renew the server's certificate",
+        (Bad::NotValidYet | Bad::NotValidYetContext { .. }, _) => {
+            "correct the clock of this machine, or give the server a certificate that is valid now"
+        }
+        (Bad::UnknownIssuer, _) => {
+            "the store checks the certificate with every `sslmode`: put the root CA of your \
+             provider, or a self-signed certificate itself, into `postgres.ca` or `sslrootcert`"
+        }
+        (Bad::BadSignature, _) => {
+            "the CA in `postgres.ca` or `sslrootcert` has the issuer's name but another key, or an \
+             RSA key has fewer than 2048 bits"
+        }
+        _ => return None,
+    };
+    Some(advice.into())
 }
 
 /// Checks certificates as rustls does, with two additions that psql has and PostgreSQL's manual

@@ -16,6 +16,7 @@ use super::error::{TransactionError, explain};
 use super::rows::{
     Columns, LockedRows, PageLimits, WHOLE_PAGE, encode_counter, read_metadata, read_page,
 };
+use super::standbys::commit_durably;
 use crate::engine::group::Group;
 use crate::engine::queue::GROUP_BYTES_MAX;
 use crate::rules::{
@@ -352,7 +353,6 @@ pub(super) async fn commit(
     limits: PageLimits,
 ) -> Result<Vec<Page>, TransactionError> {
     columns.write_uncommon_changes(session).await.map_err(not_applied)?;
-    let warnings = session.warnings.load(Ordering::SeqCst);
     // The first poll of each future sends its statement, which must come before the commit.
     // `join_all` does not promise to poll many futures at once.
     let mut reads = Vec::from_iter(
@@ -363,29 +363,13 @@ pub(super) async fn commit(
             reads.iter_mut().map(|read| read.poll_unpin(context)).filter(Poll::is_pending);
         if pending.count() == 0 { Poll::Ready(()) } else { Poll::Pending }
     });
-    let (written, (), committed, standbys) = future::join4(
-        columns.write(session),
-        all_read,
-        session.client.batch_execute("commit"),
-        // If an operator empties `synchronous_standby_names`, PostgreSQL ends the wait for a
-        // standby without a warning. So the setting is read again after the commit. This needs its
-        // own message, because a server process reloads its settings only between two messages.
-        session.client.query_one(&session.sql.standbys, &[]),
-    )
-    .await;
+    let (written, (), committed) =
+        future::join3(columns.write(session), all_read, commit_durably(session)).await;
     let pages = reads.iter_mut().filter_map(|read| read.as_mut().take_output());
     let pages = written.and(pages.collect());
     let pages = pages
         .map_err(|it| TransactionError::from_statement_error(&it, TransactionError::unknown))?;
-    let standbys = committed.and(standbys);
-    let standbys = standbys.map_err(|error| TransactionError::unknown(explain(&error)))?;
-    let is_safe = session.waits_for_standby(standbys.get(0));
-    if !is_safe || session.warnings.load(Ordering::SeqCst) != warnings {
-        let why = "the commit succeeded, but may not be replicated to a standby; see the database \
-            log";
-        return Err(TransactionError::unknown(why.into()));
-    }
-    Ok(pages)
+    committed.map(|()| pages)
 }
 
 fn not_applied(error: Error) -> TransactionError {

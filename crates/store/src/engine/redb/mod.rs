@@ -147,6 +147,11 @@ impl Engine for Redb {
         self.reader.run(Source::NODE, find).await
     }
 
+    async fn pruned_prefixes(&self, floor: FencingToken) -> Result<Vec<String>, Fault> {
+        let list = move |database: &_| Snapshot::take(database)?.pruned_prefixes(floor.get());
+        self.reader.run(Source::NODE, list).await
+    }
+
     async fn limits(&self) -> Vec<(Limit, usize)> {
         let resources = self.counters(Source::NODE).await.map(|it| it.resources as usize);
         let resources = resources.map(|used| (STORE_RESOURCES.with(self.resources_max), used));

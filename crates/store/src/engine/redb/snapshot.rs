@@ -66,6 +66,16 @@ impl Snapshot {
         Ok(None)
     }
 
+    /// See [`Engine::pruned_prefixes`](crate::engine::Engine::pruned_prefixes).
+    pub(super) fn pruned_prefixes(&self, floor: u64) -> Result<Vec<String>, StorageFault> {
+        let mut prefixes = Vec::new();
+        for row in self.txn.open_table(FLOORS)?.range::<&str>(..)? {
+            let (prefix, found) = row?;
+            prefixes.extend((found.value() <= floor).then(|| prefix.value().to_owned()));
+        }
+        Ok(prefixes)
+    }
+
     /// Checks the token and the cluster id of a query, then reads. A token that equals the
     /// high-water mark does not need an fsync.
     pub(super) fn look_up(
