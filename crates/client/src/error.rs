@@ -47,8 +47,8 @@ pub enum Error {
     /// The acquire was aborted, because [`Client::close`](crate::Client::close) was called.
     #[error("the client is closed, so it cannot acquire leases; create a new client")]
     Closed,
-    /// The lease had ended before the call, or the store has refused its token. The request was not
-    /// applied.
+    /// The lease had ended before the call, or a store or a database has refused its token. The
+    /// request was not applied.
     #[error(
         "the lease is lost ({0}), so another client may hold the resource; acquire a new lease"
     )]
@@ -208,7 +208,7 @@ pub struct Loss {
 }
 
 impl Loss {
-    /// The store's refusal, if that is how the lease was lost.
+    /// The refusal of a store or a database, if that is how the lease was lost.
     pub const fn store_refusal(&self) -> Option<StoreRefusal> {
         self.reason.store_refusal()
     }
@@ -255,17 +255,25 @@ pub enum LostReason {
     Revoked,
     /// A store refused the token, because it has seen that of a newer lease, or has learned from
     /// the cluster that the token does not hold the resource. The fields are those of
-    /// [`StoreRefusal::StaleToken`].
-    #[error("the store refused its token {token}, because {}", why_stale(*token, *mark_token))]
+    /// [`StoreRefusal::StaleToken`]. With `is_from_database`, the SQL fence refused the token.
+    #[error(
+        "the {} refused its token {token}, because {}",
+        storage(*is_from_database),
+        why_stale(*token, *mark_token)
+    )]
     #[expect(missing_docs, reason = "the refusal explains the fields")]
     #[non_exhaustive]
-    StaleToken { token: u64, mark_token: u64, mark_sequence: u64 },
+    StaleToken { token: u64, mark_token: u64, mark_sequence: u64, is_from_database: bool },
     /// A store refused the token, because it was restored, adopted or pruned after the grant. The
-    /// fields are those of [`StoreRefusal::BelowFloor`].
-    #[error("the store refused its token {token}, because it accepts only {floor} or higher")]
+    /// fields are those of [`StoreRefusal::BelowFloor`]. With `is_from_database`, the SQL fence
+    /// refused the token.
+    #[error(
+        "the {} refused its token {token}, because it accepts only {floor} or higher",
+        storage(*is_from_database)
+    )]
     #[expect(missing_docs, reason = "the refusal explains the fields")]
     #[non_exhaustive]
-    BelowFloor { token: u64, floor: u64 },
+    BelowFloor { token: u64, floor: u64, is_from_database: bool },
     /// The cluster reported that the lease has ended.
     #[error("the cluster ended the lease: {0}")]
     Ended(EndReason),
@@ -275,6 +283,10 @@ pub enum LostReason {
     /// This process released the lease, or dropped its guard.
     #[error("this process released the lease")]
     Released,
+}
+
+const fn storage(is_database: bool) -> &'static str {
+    if is_database { "database" } else { "store" }
 }
 
 fn why_stale(token: u64, mark_token: u64) -> String {
@@ -290,22 +302,24 @@ impl LostReason {
     pub(crate) const fn from_store(error: &Error) -> Option<Self> {
         match *error {
             Error::Store(StoreRefusal::StaleToken { token, mark_token, mark_sequence }) => {
-                Some(Self::StaleToken { token, mark_token, mark_sequence })
+                Some(Self::StaleToken { token, mark_token, mark_sequence, is_from_database: false })
             }
             Error::Store(StoreRefusal::BelowFloor { token, floor }) => {
-                Some(Self::BelowFloor { token, floor })
+                Some(Self::BelowFloor { token, floor, is_from_database: false })
             }
             _ => None,
         }
     }
 
-    /// The store's refusal, if that is how the lease was lost.
+    /// The refusal of a store or a database, if that is how the lease was lost.
     pub const fn store_refusal(self) -> Option<StoreRefusal> {
         match self {
-            Self::StaleToken { token, mark_token, mark_sequence } => {
+            Self::StaleToken { token, mark_token, mark_sequence, .. } => {
                 Some(StoreRefusal::StaleToken { token, mark_token, mark_sequence })
             }
-            Self::BelowFloor { token, floor } => Some(StoreRefusal::BelowFloor { token, floor }),
+            Self::BelowFloor { token, floor, .. } => {
+                Some(StoreRefusal::BelowFloor { token, floor })
+            }
             _ => None,
         }
     }

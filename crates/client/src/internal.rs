@@ -19,6 +19,7 @@ pub use crate::lease::validity::{Moment, Validity, valid_until_from_response};
 pub use crate::random::Random;
 pub use crate::recipes::shards::Offer;
 use crate::recipes::shards::Shards;
+pub use crate::sql::fence::{SqlFailure, SqlFence, SqlPrune};
 use crate::store::client::StoreClient;
 use crate::transport::channels::Link;
 use crate::transport::identity::Purpose;
@@ -140,4 +141,9 @@ pub async fn next_offer(shards: &Shards) -> Result<Option<Offer>, Error> {
 /// Fails with `WRONG_DATABASE` if the client's stores do not all use the same database.
 pub async fn check_one_database(store: &StoreClient) -> Result<(), Error> {
     store.database_id().await.map(drop)
+}
+
+/// Whether this process runs under `leasehold lock` of this resource.
+pub fn runs_under_lock(client: &Client, resource: &str) -> bool {
+    client.runs_under_lock(resource)
 }

@@ -42,6 +42,9 @@
 //! own storage, send [`LeaseGuard::token`] with every write and compare it there. If the work reads
 //! before it writes, it must also send the token before the read, as `docs/databases.md` shows.
 //!
+//! With the feature `postgres`, `lease.fence(&transaction).await?` does this for a transaction of
+//! `tokio-postgres` in your own database. `docs/postgresql.md` has the set-up.
+//!
 //! # Beyond one exclusive lease
 //!
 //! * A read-write lock: [`AcquireBuilder::shared`].
@@ -148,6 +151,7 @@ pub mod internal;
 mod lease;
 mod random;
 mod recipes;
+mod sql;
 mod store;
 pub mod testing;
 #[cfg(test)]
@@ -170,6 +174,8 @@ pub use leasehold_net::{Connector, LoadError, TcpConnector, TlsConnector, TlsFil
 pub use recipes::acquire_all::LeaseSet;
 pub use recipes::election::{Campaign, Leader, Leadership, Observer};
 pub use recipes::shards::{Shard, Shards, ShardsBuilder};
+#[cfg(feature = "postgres")]
+pub use sql::postgres::TransactionError;
 pub use store::client::StoreClient;
 pub use store::fenced::FencedStore;
 pub use store::types::{Entry, Mark, Mutation, ReadResult, StoreStatus, WriteResult};

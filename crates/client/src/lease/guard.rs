@@ -81,6 +81,10 @@ impl LeaseGuard {
         &self.lease
     }
 
+    pub(crate) const fn client(&self) -> &Client {
+        &self.client
+    }
+
     pub(crate) fn loss_reporter(&self) -> LossReporter {
         let (key, view) = (self.lease.key, Arc::clone(&self.lease.view));
         LossReporter { key, view, endings: self.client.session().weak_endings() }
@@ -243,8 +247,8 @@ impl LeaseGuard {
     }
 
     /// Waits until the lease is lost, because the cluster ended it, no renewal succeeded in time,
-    /// or a store refused its token. A loss while the machine was suspended is noticed within 200
-    /// ms of waking up. Cancel safe.
+    /// or a store or a database refused its token. A loss while the machine was suspended is
+    /// noticed within 200 ms of waking up. Cancel safe.
     pub async fn lost(&self) -> Loss {
         self.lease.lost().await
     }
@@ -364,7 +368,7 @@ impl Drop for LeaseGuard {
     }
 }
 
-/// Lets a fenced store report that the store has refused a lease's token.
+/// Reports that a store or a database has refused a lease's token.
 #[derive(Clone, Debug)]
 pub(crate) struct LossReporter {
     key: ClaimKey,
@@ -375,8 +379,12 @@ pub(crate) struct LossReporter {
 impl LossReporter {
     /// If `error` says that the token is too old, marks the lease as lost and stops its renewals.
     pub(crate) fn report(&self, error: &Error) {
-        if let Some(reason) = LostReason::from_store(error)
-            && self.view.mark_lost(reason).is_none()
+        LostReason::from_store(error).into_iter().for_each(|reason| self.report_refusal(reason));
+    }
+
+    /// Marks the lease as lost and stops its renewals.
+    pub(crate) fn report_refusal(&self, reason: LostReason) {
+        if self.view.mark_lost(reason).is_none()
             && let Some(endings) = self.endings.upgrade()
         {
             // Fails only if the runtime was shut down. Then nothing renews the lease.

@@ -217,7 +217,12 @@ async fn a_cancelled_write_is_resolved_before_the_next_write_gets_a_sequence_num
 
 #[tokio::test]
 async fn each_call_whose_token_is_refused_loses_the_lease_and_reports_the_high_water_mark() {
-    let reason = LostReason::StaleToken { token: 1, mark_token: 7, mark_sequence: 0 };
+    let reason = LostReason::StaleToken {
+        token: 1,
+        mark_token: 7,
+        mark_sequence: 0,
+        is_from_database: false,
+    };
     for call in ["put", "get", "list", "once"] {
         let Fixture { store, client, guard, .. } = fixture().await;
         let fenced = client.fenced(&guard);
@@ -260,8 +265,15 @@ async fn a_stale_token_error_is_a_refusal_if_no_earlier_attempt_could_have_appli
     let Fixture { store, client, guard, .. } = fixture().await;
     store.inject_faults([WriteFault::NotApplied, WriteFault::NotApplied]);
     store.raise_mark(7);
-    let stale =
-        Error::Lost(LostReason::StaleToken { token: 1, mark_token: 7, mark_sequence: 0 }.into());
+    let stale = Error::Lost(
+        LostReason::StaleToken {
+            token: 1,
+            mark_token: 7,
+            mark_sequence: 0,
+            is_from_database: false,
+        }
+        .into(),
+    );
     assert_eq!(within(client.fenced(&guard).put("k", "a")).await, Err(stale));
     assert_eq!((store.sequences(), store.value()), (vec![1, 1, 1], String::new()));
 }

@@ -10,6 +10,7 @@ mod own_claims;
 mod run;
 mod session;
 mod shards;
+mod sql;
 pub(crate) mod support;
 mod unary;
 mod unnumbered;

@@ -689,7 +689,13 @@ async fn the_release_of_a_set_abandons_all_leases_if_one_has_a_stop_notice_or_is
         let set = within(client.acquire_all(["a", "b", "c"]).ttl(TTL)).await.unwrap();
         let view = &set[1].lease().view;
         match is_lost {
-            true => _ = view.mark_lost(LostReason::BelowFloor { token: 1, floor: 2 }),
+            true => {
+                _ = view.mark_lost(LostReason::BelowFloor {
+                    token: 1,
+                    floor: 2,
+                    is_from_database: false,
+                })
+            }
             false => view
                 .hold_until(crate::internal::Moment::new(clock.read(), ms(0)), LostReason::MaxHold),
         }

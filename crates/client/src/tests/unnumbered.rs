@@ -99,7 +99,12 @@ async fn a_conflict_does_not_hide_that_the_record_of_once_may_be_applied() {
 
 #[test]
 fn a_loss_names_a_larger_token_only_if_the_store_has_seen_one() {
-    let why = |mark_token| LostReason::StaleToken { token: 5, mark_token, mark_sequence: 0 };
+    let why = |mark_token| LostReason::StaleToken {
+        token: 5,
+        mark_token,
+        mark_sequence: 0,
+        is_from_database: false,
+    };
     assert!(why(6).to_string().ends_with("it has seen token 6"));
     assert!(why(5).to_string().contains("the lease has ended"));
 }

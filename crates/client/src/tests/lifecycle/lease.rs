@@ -17,7 +17,7 @@ use crate::lease::claim::WorkReport;
 use crate::tests::support::{log, lost_reason, ms};
 use crate::{Error, LeaseGuard, LeaseState, Loss, LostReason};
 
-const REFUSED: LostReason = LostReason::BelowFloor { token: 1, floor: 9 };
+const REFUSED: LostReason = LostReason::BelowFloor { token: 1, floor: 9, is_from_database: false };
 
 /// A call of the application. `None` if it is not running.
 pub type Call<T> = Option<BoxFuture<'static, T>>;

@@ -57,6 +57,8 @@ pub struct Faults {
     pub down: bool,
     /// Refuses new streams with [`not_authenticated`].
     pub rejects_credential: bool,
+    /// Denies a List of exactly these prefixes.
+    pub denied_prefixes: Vec<&'static str>,
 }
 
 /// A command, and the node that received it.
@@ -534,8 +536,13 @@ impl LeaseService for FakeNode {
         if self.cluster.shared.lock().nodes[&self.node].faults.down {
             return Err(Status::unavailable("down"));
         }
-        // There are three pages with one resource each. Each page has a later revision.
         let pb::ListRequest { prefix, page_token, .. } = request.into_inner();
+        if self.cluster.shared.lock().nodes[&self.node].faults.denied_prefixes.contains(&&*prefix) {
+            let (principal, permission) = ("test".into(), "inspect".into());
+            let denial = AccessRefusal::NotAllowed { principal, permission, resource: prefix };
+            return Err(Problem::from(denial).into());
+        }
+        // There are three pages with one resource each. Each page has a later revision.
         let page =
             page_token.strip_prefix('p').map_or(0, |at| at.parse::<u64>().expect("our own token"));
         let state = pb::ResourceState { resource: format!("r{page}"), ..Default::default() };

@@ -1,0 +1,9 @@
+//! Fences a transaction in the application's own PostgreSQL database.
+//!
+//! The rule is in the database's schema `leasehold`. [`fence`] prepares the calls to it and
+//! interprets their results, for any driver.
+
+pub(crate) mod fence;
+mod json;
+#[cfg(feature = "postgres")]
+pub(crate) mod postgres;
