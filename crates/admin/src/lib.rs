@@ -38,5 +38,5 @@ pub use inspector::history::{ClaimRecord, History, HistoryQuery, rounded, utc};
 pub use membership::ClusterMembers;
 pub use node::{Member, NodeReport, Role};
 pub use restore::RestoredStore;
-pub use store::{Adoption, LoweredFloor, MarkReset, OldestLease, PruneResult};
+pub use store::{Adoption, LiveLeases, LoweredFloor, MarkReset, OldestLease, PruneResult};
 pub use witness::Replaces;

@@ -1,5 +1,7 @@
 //! Admin operations on a store: binding, pruning, and repair after data loss or a forged token.
 
+use std::collections::BTreeMap;
+
 use leasehold_api::duration_from_response;
 use leasehold_api::pb::admin::v1::{BackupResponse, NodeInfoRequest, NodeInfoResponse};
 use leasehold_api::pb::store::v1 as pb;
@@ -7,7 +9,7 @@ use leasehold_api::pb::store::v1::store_admin_service_client::StoreAdminServiceC
 use leasehold_client::internal::{
     call_store, check_one_database, next_page, store_with_cluster_id, without_own_tokens,
 };
-use leasehold_client::{Error as RequestError, Listing, StoreClient, StoreStatus};
+use leasehold_client::{Error as RequestError, Listing, ResourceStatus, StoreClient, StoreStatus};
 use leasehold_net::Channel;
 use leasehold_types::{
     AccessRefusal, ClaimAnswer, ClaimState, StoreRefusal, check_prune_prefix, resource_of_slot,
@@ -82,6 +84,18 @@ pub struct OldestLease {
     pub resource: String,
     /// The lease's holder.
     pub holder: String,
+}
+
+/// The result of [`Admin::live_leases`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LiveLeases {
+    /// The cluster that has granted the leases.
+    pub cluster_id: String,
+    /// The cluster's next token when the listing began. The listing has every resource with a live
+    /// lease below this token.
+    pub next_token: u64,
+    /// For each resource that has a lease, the token of its oldest one.
+    pub oldest_tokens: BTreeMap<String, u64>,
 }
 
 impl Admin {
@@ -202,6 +216,17 @@ impl Admin {
         })
     }
 
+    /// Lists the leases that a prune of the prefix must not fence off.
+    pub async fn live_leases(&self, prefix: &str) -> Result<LiveLeases, Error> {
+        check_prune_prefix(prefix)?;
+        let admin = self.pinned_to_cluster().await?;
+        let Listing { resources, next_fencing_token: next_token, .. } =
+            admin.client()?.list(prefix).await?;
+        let oldest_tokens =
+            oldest_leases(resources).map(|(token, lease)| (lease.resource, token)).collect();
+        Ok(LiveLeases { cluster_id: admin.config.cluster_id, next_token, oldest_tokens })
+    }
+
     /// Raises the floor of a prefix as far as the live leases allow, and deletes the lower
     /// high-water marks of resources without data. Stale tokens stay refused, and live leases stay
     /// accepted.
@@ -217,18 +242,7 @@ impl Admin {
             *permission = "prune".into();
         }
         let Listing { resources, next_fencing_token: next_token, .. } = listing?;
-        // The first lease of a resource is its oldest, and has its smallest token.
-        let leases = resources.into_iter().filter_map(|it| match it.lease {
-            Some(ClaimAnswer { state: ClaimState::Held { token }, resource, holder, .. }) => {
-                Some((token.get(), (resource, holder)))
-            }
-            _ => None,
-        });
-        let (floor, oldest) = prune_floor(leases, next_token);
-        let oldest_lease = oldest.map(|(resource, holder)| OldestLease {
-            resource: resource.to_string(),
-            holder: holder.to_string(),
-        });
+        let (floor, oldest_lease) = prune_floor(oldest_leases(resources), next_token);
         let (prefix, cluster_id) = (prefix.to_owned(), admin.config.cluster_id);
         let mut result =
             PruneResult { prefix: prefix.clone(), floor, deleted: 0, kept: 0, oldest_lease };
@@ -378,6 +392,18 @@ pub(crate) async fn call_any_store<
         }
     };
     call_store(store, attempt).await?
+}
+
+/// The oldest lease of each resource that has one, and its token.
+fn oldest_leases(resources: Vec<ResourceStatus>) -> impl Iterator<Item = (u64, OldestLease)> {
+    // The first lease of a resource is its oldest, and has its smallest token.
+    resources.into_iter().filter_map(|it| match it.lease {
+        Some(ClaimAnswer { state: ClaimState::Held { token }, resource, holder, .. }) => {
+            let (resource, holder) = (resource.to_string(), holder.to_string());
+            Some((token.get(), OldestLease { resource, holder }))
+        }
+        _ => None,
+    })
 }
 
 /// The highest floor that refuses no live lease, and the lease that determines it.

@@ -3,7 +3,7 @@
 use std::io;
 
 use leasehold_api::{could_not_connect, status_text};
-use leasehold_net::{TlsRejection, describe_slow_lookup};
+use leasehold_net::{CertificateFlaw, TlsRejection, describe_slow_lookup};
 use leasehold_types::Address;
 use tokio_rustls::rustls::{self, AlertDescription, CertificateError};
 use tonic::Status;
@@ -53,6 +53,9 @@ fn tls_error(cause: Cause<'_>) -> Option<Error> {
     if let Some(&rejection) = cause.downcast_ref::<TlsRejection>() {
         return found(rejection.problem(), remedy_for(rejection));
     }
+    if let Some(flaw) = cause.downcast_ref::<CertificateFlaw>() {
+        return found(flaw.problem, flaw.remedy);
+    }
     let error = cause.downcast_ref::<io::Error>()?;
     match error.get_ref()?.downcast_ref() {
         Some(InvalidCertificate(Bad::UnknownIssuer | Bad::BadSignature)) => found(
@@ -91,6 +94,9 @@ const fn remedy_for(rejection: TlsRejection) -> &'static str {
         TlsRejection::UntrustedCertificate => {
             "use a certificate from the server's `tls.ca` in --cert and --key, or in \
              LEASEHOLD_CERT and LEASEHOLD_KEY"
+        }
+        TlsRejection::UnsuitableCertificate => {
+            "use a certificate with CA:FALSE and clientAuth in --cert, or in LEASEHOLD_CERT"
         }
         TlsRejection::ExpiredCertificate => {
             "replace the files in --cert and --key, or in LEASEHOLD_CERT and LEASEHOLD_KEY"

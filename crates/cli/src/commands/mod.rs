@@ -124,7 +124,7 @@ impl Cli {
                 let message = format!("no command was given\n\n{}", root.render_help());
                 clap::Error::raw(error.kind(), message).exit()
             }
-            _ => hide_invalid_token(error).exit(),
+            _ => hide_password(hide_invalid_token(error)).exit(),
         })
     }
 }
@@ -142,7 +142,31 @@ fn hide_invalid_token(mut error: clap::Error) -> clap::Error {
     error
 }
 
+/// Hides a misplaced argument that has a database's password, or is a word of one.
+fn hide_password(mut error: clap::Error) -> clap::Error {
+    let mut own_arguments = std::env::args_os().take_while(|it| it != "--");
+    if !own_arguments.any(|it| data::may_contain_password(&it.to_string_lossy())) {
+        return error;
+    }
+    let quoted = match error.kind() {
+        ErrorKind::UnknownArgument => ContextKind::InvalidArg,
+        ErrorKind::InvalidSubcommand => ContextKind::InvalidSubcommand,
+        _ => ContextKind::InvalidValue,
+    };
+    if error.get(quoted).is_some_and(|it| !it.to_string().is_empty()) {
+        let tip = "the value is hidden, because the command line has a password; put a \
+                   database's URL or list of key=value in quotes";
+        error.insert(quoted, ContextValue::String("***".into()));
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    }
+    error
+}
+
 pub(crate) fn run(Cli { common, command }: &Cli) -> Result<Exit, Failure> {
+    // This comes first, because it restarts the process, and a TLS file can be a pipe.
+    if let Command::Data(args) = command {
+        args.database_url().map_or(Ok(()), data::hide_password)?;
+    }
     if common.output == Format::Csv && !matches!(command, Command::Bench(_)) {
         return Err(Failure::usage("only bench can print csv: use --output text or json"));
     }
@@ -191,8 +215,7 @@ pub(crate) fn run(Cli { common, command }: &Cli) -> Result<Exit, Failure> {
             diagnose_cluster(common, observe::run(common, args)).boxed_local()
         }
         Command::Bench(args) => diagnose_cluster(common, bench::run(common, args)).boxed_local(),
-        // A restore needs the cluster and the store, so it diagnoses each of them itself.
-        Command::Data(args) if args.is_restore() => data::run(common, args).boxed_local(),
+        Command::Data(args) if args.diagnoses_itself() => data::run(common, args).boxed_local(),
         Command::Data(args) => diagnose_store(common, data::run(common, args)).boxed_local(),
         Command::Status(args) => status::run(common, args).boxed_local(),
         Command::History(args) => history::run(common, args).boxed_local(),

@@ -1,19 +1,24 @@
 //! `leasehold data`: reads and writes the store, backs it up and repairs it.
 
 mod backup;
+mod connection_string;
+mod install_sql;
 mod keys;
+mod prune;
+mod psql;
 
-use std::io::Write;
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
 
-use leasehold_admin::{Adoption, LoweredFloor, MarkReset, OldestLease, PruneResult, Replaces};
+use leasehold_admin::{Adoption, LoweredFloor, MarkReset, Replaces};
 
 use crate::backup::TargetArgs;
 use crate::common::Common;
 use crate::exit::{Exit, Failure, NOT_ACQUIRED, with_advice};
-use crate::output::{Show, print_bytes, say};
+use crate::output::{Show, say};
+pub(super) use connection_string::may_contain_password;
 use keys::{DeleteArgs, FenceArgs, GetArgs, ListArgs, Store, ValueArgs};
+use prune::PruneArgs;
+pub(super) use psql::hide_password;
 
 const HOLDERS_ARE_REFUSED: &str = "leasehold: the store refuses all existing leases, and has each \
     one revoked that tries to use it: holders must acquire again";
@@ -51,9 +56,18 @@ pub(crate) struct DataArgs {
 }
 
 impl DataArgs {
-    /// Whether this is `data restore`, which calls the cluster and the store.
-    pub(crate) fn is_restore(&self) -> bool {
-        matches!(self.verb, DataCommand::Restore { .. })
+    /// Whether the command calls the cluster too, and so explains an outage itself.
+    pub(crate) fn diagnoses_itself(&self) -> bool {
+        matches!(self.verb, DataCommand::Restore { .. } | DataCommand::Prune(_))
+    }
+
+    /// The argument with the URL of a PostgreSQL database.
+    pub(crate) fn database_url(&self) -> Option<&str> {
+        match &self.verb {
+            DataCommand::InstallSql { url } => url.as_deref(),
+            DataCommand::Prune(prune) => prune.database.as_deref(),
+            _ => None,
+        }
     }
 }
 
@@ -125,19 +139,21 @@ Examples:
     },
     /// Delete the high-water marks of unused resources now
     ///
-    /// The store also does this by itself, after every thousand or more new marks.
+    /// The store also does this by itself, after every thousand or more new marks. So do the
+    /// libraries that fence a PostgreSQL transaction.
     ///
     /// The token of the oldest live lease under the prefix becomes the prefix's floor. The store
     /// refuses smaller tokens there, and deletes each mark below the floor whose resource has no
-    /// data. Current holders are not affected. The command can be interrupted and run again. JSON:
-    /// prefix, floor, deleted, kept, oldest_lease (resource, holder)
+    /// data. With --database, the floor is just above the highest mark, but at most the cluster's
+    /// next token. The resources with a live lease are exempt from it.
+    ///
+    /// Current holders are not affected. The command can be interrupted and run again. JSON:
+    /// prefix, floor, deleted, kept, oldest_lease (resource, holder; null with --database)
     #[command(after_long_help = "\
 Examples:
-  leasehold data prune orders/")]
-    Prune {
-        /// Prefix of the resource names, without #; "" for all resources
-        prefix: String,
-    },
+  leasehold data prune orders/
+  leasehold data prune orders/ --database postgresql://admin@db.corp/orders")]
+    Prune(PruneArgs),
     /// Reset a high-water mark that a forged or mistyped token has raised
     ///
     /// The store accepts no such token, but `leasehold.fence` in its PostgreSQL does, and older
@@ -166,6 +182,10 @@ Examples:
     /// objects of another role. Afterwards, an application begins its transactions with: select
     /// leasehold.fence(RESOURCE, TOKEN). Without URL, prints the SQL file, whose comments have the
     /// details.
+    ///
+    /// psql takes the password from the URL, PGPASSWORD, ~/.pgpass or a service, or asks for it.
+    /// Other users of the machine can read a password in the URL only until this command has
+    /// started, because it then moves the URL into its environment.
     InstallSql {
         /// The database, such as postgresql://admin@db.corp/orders
         url: Option<String>,
@@ -216,8 +236,9 @@ pub(crate) async fn run(common: &Common, args: &DataArgs) -> Result<Exit, Failur
             })?;
             common.output.show(&reset).map(|()| Exit::Done)
         }
-        DataCommand::InstallSql { url: None } => print_bytes(SQL).map(|()| Exit::Done),
-        DataCommand::InstallSql { url: Some(url) } => install_sql(common, url).map(|()| Exit::Done),
+        DataCommand::InstallSql { url } => {
+            install_sql::run(common, url.as_deref()).map(|()| Exit::Done)
+        }
         DataCommand::LowerFloor(Mistyped { mistyped }) => {
             let (admin, store) = (common.cluster_admin()?, common.store_client("")?);
             let lowered = admin.lower_floor(&store, *mistyped).await?;
@@ -247,54 +268,7 @@ pub(crate) async fn run(common: &Common, args: &DataArgs) -> Result<Exit, Failur
             );
             Ok(Exit::Done)
         }
-        DataCommand::Prune { prefix } => {
-            let pruned = common.cluster_admin()?.prune(&common.store_client("")?, prefix).await?;
-            common.output.show(&pruned).map(|()| Exit::Done)
-        }
-    }
-}
-
-/// The SQL script that installs the fencing functions in PostgreSQL.
-const SQL: &[u8] = include_bytes!("../../../../fence/postgresql.sql");
-
-/// The exit status of psql if it has no connection.
-const PSQL_NOT_CONNECTED: i32 = 2;
-
-fn install_sql(common: &Common, url: &str) -> Result<(), Failure> {
-    let mut psql = Command::new("psql")
-        .args(["--no-psqlrc", "--quiet", "--set=ON_ERROR_STOP=1", "--dbname", url])
-        // In whole seconds. A `connect_timeout` in the URL takes precedence.
-        .env("PGCONNECT_TIMEOUT", common.timeout.as_secs().max(1).to_string())
-        .stdin(Stdio::piped())
-        // Force English messages, because translations use different quotation marks.
-        .env("LC_ALL", "C")
-        .stdout(Stdio::null())
-        .stderr(Stdio::piped())
-        .spawn()
-        .map_err(|error| {
-            Failure::other(format!(
-                "psql cannot be started ({error}); install it, or run the output of `leasehold \
-                 data install-sql` in another way"
-            ))
-        })?;
-    // Ignore a write error, because psql reports the cause and its exit status decides.
-    let _ = psql.stdin.take().expect("it is a pipe").write_all(SQL);
-    let ended = psql.wait_with_output().map_err(Failure::from_error)?;
-    let mut stderr = String::from_utf8_lossy(&ended.stderr).into_owned();
-    // If psql cannot connect, it quotes parts of the URL. If the URL is malformed, those parts may
-    // contain the password.
-    let has_password = url.contains("password")
-        || url.rsplit_once('@').is_some_and(|(user, _)| user.replace("://", "").contains(':'));
-    if has_password && ended.status.code() == Some(PSQL_NOT_CONNECTED) {
-        let parts = stderr.split('"').enumerate();
-        let parts =
-            parts.map(|(at, part)| if at % 2 == 1 || url.contains(part) { "..." } else { part });
-        stderr = parts.collect::<Vec<_>>().join("\"");
-    }
-    stderr.lines().for_each(say);
-    match ended.status.success() {
-        true => Ok(()),
-        false => Err(Failure::other("psql has failed, and nothing was changed")),
+        DataCommand::Prune(args) => prune::run(common, args).await,
     }
 }
 
@@ -312,19 +286,6 @@ impl Show for LoweredFloor {
             Self { from, floor } if floor < from => format!("lowered the floor {from} to {floor}"),
             Self { .. } => "no floor is above the next token, so nothing was changed".to_owned(),
         }
-    }
-}
-
-impl Show for PruneResult {
-    fn text(&self) -> String {
-        let Self { prefix, floor, deleted, kept, oldest_lease } = self;
-        let held_back = oldest_lease.as_ref().map(|OldestLease { resource, holder }| {
-            format!(", limited by the lease of {holder:?} on {resource}")
-        });
-        let held_back = held_back.unwrap_or_default();
-        format!(
-            "{deleted} marks deleted, {kept} kept; the floor of {prefix:?} is {floor}{held_back}"
-        )
     }
 }
 
