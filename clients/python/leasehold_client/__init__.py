@@ -9,8 +9,8 @@ A lease is a lock that ends if its holder stops renewing it. A background thread
 
 While `Lease.check` succeeds, the cluster has granted the resource to no conflicting holder. But a process can be
 paused right after a check, and then write too late. So send `Lease.token` with every write, and let the storage refuse
-old tokens. `Store` does that, and so does the fence for PostgreSQL. If the work reads before it writes, it must also
-send the token before the read. docs/databases.md shows this for your own database.
+old tokens. `Store` does that, and so does `Lease.fence` for PostgreSQL. If the work reads before it writes, it must also
+send the token before the read. docs/databases.md shows this for other databases.
 
 `AsyncClient` and `AsyncStore` are the same for asyncio. `leasehold_client.testing` has a cluster for your tests.
 """

@@ -6,12 +6,13 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Gener
 from contextvars import ContextVar
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, overload
 
-from . import _decorator, _native, _shards
+from . import _decorator, _drivers, _fence, _native, _shards
 from ._arguments import Duration, Options, Request, ShardsRequest, flag, text, time_limit
 from ._block import AsyncBlock
 from ._cancel import CancelScope
+from ._errors import Held
 from ._shared import BaseClient, BaseFencedStore, BaseLease, BaseLeaseSet, BaseStore, LeaseHandle, Start, logging_failure, statuses
 from ._values import Entry, Grant, Holder, Mutation, ResourceStatus, from_row
 from ._waiting import complete
@@ -61,25 +62,58 @@ class AsyncClient(BaseClient):
         flag("cancel_on_notice", cancel_on_notice)
         return Acquisition(_take(self._acquire_all(resources, options), AsyncLeaseSet, cancel_on_notice))
 
+    @overload
     def locked(
-        self, resource: str | Callable[..., str], *, cancel_on_notice: bool = False, **options: Unpack[Options]
-    ) -> Callable[[Callable[P, Awaitable[T]]], Callable[P, Coroutine[Any, Any, T]]]:
+        self,
+        resource: str | Callable[..., str],
+        *,
+        skip_if_held: Literal[False] = False,
+        cancel_on_notice: bool = False,
+        **options: Unpack[Options],
+    ) -> Callable[[Callable[P, Awaitable[T]]], Callable[P, Coroutine[Any, Any, T]]]: ...
+
+    @overload
+    def locked(
+        self,
+        resource: str | Callable[..., str],
+        *,
+        skip_if_held: bool,
+        cancel_on_notice: bool = False,
+        **options: Unpack[Options],
+    ) -> Callable[[Callable[P, Awaitable[T]]], Callable[P, Coroutine[Any, Any, T | None]]]: ...
+
+    def locked(
+        self,
+        resource: str | Callable[..., str],
+        *,
+        skip_if_held: bool = False,
+        cancel_on_notice: bool = False,
+        **options: Unpack[Options],
+    ) -> Callable[[Callable[P, Awaitable[T]]], Callable[P, Coroutine[Any, Any, T | None]]]:
         """Returns a decorator that runs each call of an `async def` function under a lease.
 
         See `Client.locked`, and `acquire` for `cancel_on_notice`.
         """
+        flag("skip_if_held", skip_if_held)
         flag("cancel_on_notice", cancel_on_notice)
         request = Request(options)
 
-        def decorate(function: Callable[P, Awaitable[T]]) -> Callable[P, Coroutine[Any, Any, T]]:
+        def decorate(function: Callable[P, Awaitable[T]]) -> Callable[P, Coroutine[Any, Any, T | None]]:
             _decorator.check_function(function, is_async=True)
             name = _decorator.resource_namer(resource, function)
 
-            async def run(*args: P.args, **kwargs: P.kwargs) -> T:
-                start = partial(self._native.acquire, name(*args, **kwargs), request)
-                async with Acquisition(_take(start, AsyncLease, cancel_on_notice)) as lease:
-                    with _decorator.setting(_current, lease):
-                        return await function(*args, **kwargs)
+            async def run(*args: P.args, **kwargs: P.kwargs) -> T | None:
+                wanted, lease = name(*args, **kwargs), None
+                start = partial(self._native.acquire, wanted, request)
+                try:
+                    async with Acquisition(_take(start, AsyncLease, cancel_on_notice)) as lease:
+                        with _decorator.setting(_current, lease):
+                            return await function(*args, **kwargs)
+                except Held as refusal:
+                    if not skip_if_held or lease is not None or self._native.is_nested(wanted, _task_id()):
+                        raise
+                    _decorator.log_skip(function, refusal)
+                    return None
 
             return _decorator.wrap(function, run)
 
@@ -180,6 +214,23 @@ class _Observer(AsyncIterator[Holder | None]):
 
 
 class _AsyncLeaseHandle(LeaseHandle, AsyncBlock):
+    def fence(self, connection: object) -> Coroutine[Any, Any, None]:
+        """Fences the PostgreSQL transaction of `connection`. See `Lease.fence`. Without `await`, nothing is fenced.
+
+            async with client.acquire("account/7", wait=60) as lease, connection.transaction():
+                await lease.fence(connection)
+                await connection.execute("update accounts set balance = balance + 1 where id = 7")
+
+        Args:
+            connection: A connection of asyncpg or of its pool, an AsyncConnection or AsyncCursor of psycopg, or an
+                AsyncConnection, AsyncSession or async_scoped_session of SQLAlchemy.
+        """
+        # Not `async def`, because blocking code would never await the error for its blocking connection.
+        coroutine = _fence.async_fence(self._natives, _drivers.async_query(connection))
+        # Python's warning about a missing `await` shows this name.
+        coroutine.__qualname__ = f"{type(self).__name__}.fence"  # type: ignore[attr-defined]
+        return coroutine
+
     async def wait_notice(self, timeout: Duration | None = None) -> bool:
         """Waits until `should_stop` is true, and returns True. Returns False if `timeout` passes first."""
         return await complete(_native.wait_notice(self._natives, time_limit(timeout)))

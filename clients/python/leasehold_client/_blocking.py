@@ -6,11 +6,12 @@ import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextvars import ContextVar
 from types import TracebackType
-from typing import TYPE_CHECKING, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Literal, ParamSpec, TypeVar, overload
 
-from . import _decorator, _native, _shards
-from ._arguments import Duration, Options, Request, ShardsRequest, text, time_limit
+from . import _decorator, _fence, _native, _shards
+from ._arguments import Duration, Options, Request, ShardsRequest, flag, text, time_limit
 from ._block import Block
+from ._errors import Held
 from ._native import Call
 from ._shared import BaseClient, BaseFencedStore, BaseLease, BaseLeaseSet, BaseStore, LeaseHandle, logging_failure, statuses
 from ._values import Entry, Grant, Holder, Mutation, ResourceStatus, from_row
@@ -82,9 +83,19 @@ class Client(BaseClient):
         """
         return _take(self._acquire_all(resources, options)(0), LeaseSet)
 
+    @overload
     def locked(
-        self, resource: str | Callable[..., str], **options: Unpack[Options]
-    ) -> Callable[[Callable[P, T]], Callable[P, T]]:
+        self, resource: str | Callable[..., str], *, skip_if_held: Literal[False] = False, **options: Unpack[Options]
+    ) -> Callable[[Callable[P, T]], Callable[P, T]]: ...
+
+    @overload
+    def locked(
+        self, resource: str | Callable[..., str], *, skip_if_held: bool, **options: Unpack[Options]
+    ) -> Callable[[Callable[P, T]], Callable[P, T | None]]: ...
+
+    def locked(
+        self, resource: str | Callable[..., str], *, skip_if_held: bool = False, **options: Unpack[Options]
+    ) -> Callable[[Callable[P, T]], Callable[P, T | None]]:
         """Returns a decorator that runs each call of a function in `with self.acquire(resource, **options)`.
 
             @client.locked("account/{account_id}", wait=60)
@@ -93,17 +104,29 @@ class Client(BaseClient):
 
         `resource` is a format string over the function's parameters, or a function with the same parameters. Put this
         decorator below that of a task queue. Generators are refused, because they run after their call has returned.
+
+        Args:
+            skip_if_held: If the resource is not free within `wait`, the call logs one line at info level and returns
+                None. An outage still raises, and so does a `Held` from the function itself. A nested call also raises
+                `Held`: one inside a block on the same resource in this thread or task, or under its `leasehold lock`.
         """
+        flag("skip_if_held", skip_if_held)
         request = Request(options)
 
-        def decorate(function: Callable[P, T]) -> Callable[P, T]:
+        def decorate(function: Callable[P, T]) -> Callable[P, T | None]:
             _decorator.check_function(function, is_async=False)
             name = _decorator.resource_namer(resource, function)
 
-            def run(*args: P.args, **kwargs: P.kwargs) -> T:
-                call = self._native.acquire(name(*args, **kwargs), request, 0)
-                with _take(call, Lease) as lease, _decorator.setting(_current, lease):
-                    return _decorator.reject_coroutine(function(*args, **kwargs))
+            def run(*args: P.args, **kwargs: P.kwargs) -> T | None:
+                wanted, lease = name(*args, **kwargs), None
+                try:
+                    with _take(self._native.acquire(wanted, request, 0), Lease) as lease, _decorator.setting(_current, lease):
+                        return _decorator.reject_coroutine(function(*args, **kwargs))
+                except Held as refusal:
+                    if not skip_if_held or lease is not None or self._native.is_nested(wanted, 0):
+                        raise
+                    _decorator.log_skip(function, refusal)
+                    return None
 
             return _decorator.wrap(function, run)
 
@@ -235,6 +258,32 @@ class _Observer(Iterator[Holder | None]):
 
 
 class _BlockingLeaseHandle(LeaseHandle, Block):
+    def fence(self, connection: object) -> None:
+        """Fences the PostgreSQL transaction of `connection`, so that no earlier holder can write after this call.
+
+            with client.acquire("account/7", wait=60) as lease, connection.transaction():
+                lease.fence(connection)
+                connection.execute("update accounts set balance = balance + 1 where id = 7")
+
+        Call it first in each transaction, because earlier reads can be stale. It takes one round trip, also for a set.
+        It waits for the open transaction of an earlier holder, for at most a ttl. The database ends this session if
+        the transaction is then idle for longer than the ttl. docs/postgresql.md describes the set-up.
+
+        Args:
+            connection: A connection or cursor of psycopg, psycopg2 or Django, or a Connection, Session or
+                scoped_session of SQLAlchemy. A session is not flushed. If this call fails inside Django's `atomic`,
+                that block is rolled back, even if you catch the error.
+
+        Raises:
+            StaleToken: The database has refused the token. It is a `LeaseLost`.
+            LeaseLost: The client already knows that the lease is over. Nothing was sent. Roll the transaction back.
+            Error: The database lacks the fence. The reason is "FENCE_NOT_INSTALLED".
+            TypeError: `connection` is something else, such as a pool, an engine or an async connection.
+            ValueError: The connection is in autocommit mode. With psycopg2, the database refuses that instead (LH005).
+            Exception: Any other error of the driver, unchanged, such as a serialization failure.
+        """
+        _fence.fence(self._natives, connection)
+
     def wait_notice(self, timeout: Duration | None = None) -> bool:
         """Waits until `should_stop` is true, and returns True. Returns False if `timeout` passes first.
 

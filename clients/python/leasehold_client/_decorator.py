@@ -12,6 +12,7 @@ from contextvars import ContextVar
 from typing import ParamSpec, TypeVar
 
 from ._arguments import text, wrong_type
+from ._errors import Held, inform
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -54,6 +55,10 @@ def resource_namer(resource: str | Callable[..., str], function: Callable[..., o
         return formatted
 
     return name
+
+
+def log_skip(function: Callable[..., object], refusal: Held) -> None:
+    inform("skipped %s: %s", function.__qualname__, str(refusal))
 
 
 def wrap(function: Callable[..., object], wrapper: Callable[P, T]) -> Callable[P, T]:

@@ -10,6 +10,10 @@ def logger() -> logging.Logger:
     return logging.getLogger("leasehold_client")
 
 
+def inform(message: str, *values: object) -> None:
+    logger().info(message, *values)
+
+
 def warn(message: str, *values: object) -> None:
     logger().warning(message, *values)
 
@@ -32,7 +36,8 @@ class Error(Exception):
 
     Attributes:
         reason: The stable name of the error, such as "HELD". The proto files list the servers' reasons. The client
-            adds "LEASE_LOST", "CLOSED" after `close`, and "USED_AFTER_FORK" for a call that a forked child has inherited.
+            adds "LEASE_LOST", "CLOSED" after `close`, "FENCE_NOT_INSTALLED" if a database lacks the SQL fence, and
+            "USED_AFTER_FORK" for a call that a forked child has inherited.
             A newer server can add reasons. Such an error is `Unavailable` after retries, or `Refused` if the server
             says that nothing was applied. Otherwise it has this class, and the request may have taken effect.
         metadata: Machine-readable details, such as {"resource": "jobs/report"}.
@@ -73,8 +78,10 @@ class LeaseLost(Error):
 
 
 class StaleToken(LeaseLost, Refused):
-    """The store has refused the token as too old, so the lease is lost. Nothing was written. Stop the work.
+    """The store or a database has refused the token as too old, so the lease is lost. Stop the work.
 
-    The reason is "STALE_TOKEN" if the store has seen a newer lease, or the token does not hold the resource. It is
-    "BELOW_FLOOR" if the store was restored since the grant.
+    Nothing was written. After `fence`, the transaction can only be rolled back, and `__cause__` is the driver's error.
+
+    The reason is "STALE_TOKEN" if the storage has seen a newer lease, or the token does not hold the resource. It is
+    "BELOW_FLOOR" if the storage was restored or pruned since the grant.
     """

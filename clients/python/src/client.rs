@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use leasehold_admin::ServerKind;
-use leasehold_client::internal::{abandon_all, with_causes};
+use leasehold_client::internal::{abandon_all, runs_under_lock, with_causes};
 use leasehold_client::types::{ClaimAnswer, ClaimState, Note, Refusal};
 use leasehold_client::{self as library, AcquireBuilder, ClientConfig, Error, LeaseGuard};
 use leasehold_client::{TlsConnector, TlsFiles};
@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 use crate::call::{Call, duration, join};
 use crate::error::{Failure, to_python};
 use crate::lease::{Lease, Shared};
-use crate::nesting::in_own_blocks;
+use crate::nesting::{in_own_blocks, own_leases};
 use crate::process::{Local, Process};
 use crate::servers::Servers;
 use crate::shards::{Shards, ShardsRequest};
@@ -137,6 +137,12 @@ impl Client {
         let acquire = request.apply(self.0.get()?.client.acquire_all(&resources));
         let guards = async move { Ok(acquire.await?.into_iter().collect()) };
         self.claim(in_own_blocks(py, task, &resources, guards)?)
+    }
+
+    /// Whether the caller runs inside a block or a `leasehold lock` that holds `resource`.
+    fn is_nested(&self, py: Python<'_>, resource: String, task: usize) -> PyResult<bool> {
+        Ok(runs_under_lock(&self.0.get()?.client, &resource)
+            || own_leases(py, task, &[resource])?.iter().any(|held| held.guard().check().is_ok()))
     }
 
     fn shards(&self, request: ShardsRequest) -> PyResult<Shards> {

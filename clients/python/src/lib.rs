@@ -16,6 +16,7 @@ mod nesting;
 mod process;
 mod servers;
 mod shards;
+mod sql;
 mod store;
 mod warm_up;
 
@@ -39,6 +40,8 @@ mod _native {
     use crate::process::{begin_exit, count_fork, this_process};
     #[pymodule_export]
     use crate::shards::{Shard, Shards};
+    #[pymodule_export]
+    use crate::sql::Fence;
     #[pymodule_export]
     use crate::store::{FencedStore, Store};
     #[pymodule_export]

@@ -73,6 +73,19 @@ pub(crate) fn enter(py: Python<'_>, leases: Leases<'_>, task: usize) -> PyResult
     Ok(())
 }
 
+/// The leases on `resources` whose blocks the caller has entered. Some may have ended.
+pub(crate) fn own_leases(
+    py: Python<'_>,
+    task: usize,
+    resources: &[String],
+) -> PyResult<Vec<Arc<SharedGuard>>> {
+    Ok(own_blocks(py, task)?.map_or_else(Vec::new, |blocks| {
+        let by_resource = blocks.get().leases.lock();
+        let leases = resources.iter().filter_map(|name| by_resource.get(name)).flatten();
+        leases.filter_map(Weak::upgrade).collect()
+    }))
+}
+
 /// Runs the `acquire` of `resources` as the work of the caller's blocks.
 pub(crate) fn in_own_blocks<F: Future>(
     py: Python<'_>,
@@ -80,10 +93,6 @@ pub(crate) fn in_own_blocks<F: Future>(
     resources: &[String],
     acquire: F,
 ) -> PyResult<impl Future<Output = F::Output> + use<F>> {
-    let outer = own_blocks(py, task)?.map_or_else(Vec::new, |blocks| {
-        let by_resource = blocks.get().leases.lock();
-        let leases = resources.iter().filter_map(|name| by_resource.get(name)).flatten();
-        leases.filter_map(Weak::upgrade).collect()
-    });
+    let outer = own_leases(py, task, resources)?;
     Ok(as_work_of(&Vec::from_iter(outer.iter().map(|held| held.guard())), acquire))
 }

@@ -3,14 +3,12 @@
 import os
 import signal
 import sys
-import textwrap
 from contextlib import closing
 from http.client import HTTPConnection
 
 import pytest
 from leasehold_client import Mutation, Store
 
-from servers import recipe_statements, start_primary
 from testkit import Process, attempt, blocks, free_port, run, wait_for
 
 GUIDE = "../clients/python/README.md"
@@ -21,7 +19,7 @@ def python_blocks(*documents):
 
 
 def copy_recipe(directory, file):
-    [recipe] = [block for block in python_blocks("recipes.md", "postgresql.md", "shards.md", GUIDE) if block.startswith(f"# {file}")]
+    [recipe] = [block for block in python_blocks("recipes.md", "shards.md", GUIDE) if block.startswith(f"# {file}")]
     (directory / file).write_text(recipe)
 
 
@@ -55,10 +53,26 @@ def test_the_celery_task_keeps_its_signature_and_runs_only_under_its_lease(direc
         app.conf.task_always_eager = True
         assert import_feed.name == "tasks.import_feed" and "feed_id" in str(raises(TypeError, import_feed.delay))
         with client.acquire("feeds/7"):
-            raises(Held, import_feed.delay(7).get)
+            raises(Held, import_feed.delay(7).get)      # an eager task is a nested call
         import_feed.delay(pages=2, feed_id=7).get()
         assert len(store.list("feeds/7")) == 2 and not client.get("feeds/7")
     """).finish()
+
+
+def test_a_celery_task_that_loses_succeeds_and_logs_one_line(directory, client, start):
+    copy_recipe(directory, "tasks.py")
+    source = """
+        from celery.contrib.testing.worker import start_worker
+        from tasks import app, import_feed, store
+        app.conf.update(broker_url="memory://", result_backend="cache+memory://", broker_transport_options={"polling_interval": 0.01})
+        with start_worker(app, perform_ping_check=False, loglevel="info"):
+            task = import_feed.delay(8)
+            assert (task.get(timeout=60, interval=0.01), task.state, store.list("feeds/8")) == (None, "SUCCESS", [])
+    """
+    with client.acquire("feeds/8"):
+        log = start(source).finish()
+    assert log.count('skipped import_feed: feeds/8 is held by "test"') == 1, log
+    assert "succeeded" in log and "Traceback" not in log and "retry" not in log, log
 
 
 def test_the_prometheus_collector_exports_the_stats(directory, start):
@@ -198,61 +212,3 @@ def test_a_scheduled_job_runs_once_although_one_timer_fires_late(directory, clie
     late.resume()
     late.expect("fired")
     assert sum(worker.output().count("sent") for worker in workers) == 1
-
-
-def test_django_rolls_back_the_transaction_of_a_stale_holder(cluster, directory, client, start):
-    database = start_primary(directory)
-    database.sql(
-        "create role app login",
-        "create table accounts (id int primary key, balance int); insert into accounts values (7, 0)",
-        "create table visits (id int); grant all on accounts, visits to app",
-        *recipe_statements(),
-    )
-    copy_recipe(directory, "payments.py")
-    (directory / "bank").mkdir()
-    (directory / "bank/models.py").write_text(
-        textwrap.dedent("""
-        from django.db import models
-        class Account(models.Model):
-            balance = models.IntegerField()
-            class Meta:
-                db_table = "accounts"
-    """)
-    )
-    source = f"""
-        import django
-        from django.conf import settings
-        from django.db import DatabaseError, connection, transaction
-        database = dict(NAME="postgres", USER="app", HOST="{directory}", PORT={database.port})
-        database["ENGINE"] = "django.db.backends.postgresql"
-        settings.configure(INSTALLED_APPS=["bank"], DATABASES=dict(default=database))
-        django.setup()
-        from payments import Account, pay
-    """
-    late = start(
-        source
-        + """
-        def pause(execute, sql, *rest):
-            if "leasehold.fence" in sql:
-                connection.connection.execute("insert into visits values (1)")
-                print("paused")
-                input()
-            return execute(sql, *rest)
-        with connection.execute_wrapper(pause):
-            assert raises(DatabaseError, lambda: pay(7, 1000)).__cause__.sqlstate == "LH001"
-    """,
-        "late",
-    )
-    late.expect("paused")
-    cluster.run("force-release", "account/7", "--token", client.get("account/7")[0].token, "--reason", "test")
-    start(
-        source
-        + """
-        pay(7, 1)
-        raises(RuntimeError, transaction.atomic(lambda: pay(7, 10)))
-        raises(DatabaseError, lambda: Account.objects.update(balance=100))
-    """
-    ).finish()
-    late.resume()
-    late.finish()
-    assert database.sql("select balance, (select count(*) from visits) from accounts") == [(1, 0)]

@@ -1,0 +1,52 @@
+//! The fence of a PostgreSQL transaction. `leasehold_client/_fence.py` runs its statements.
+
+use leasehold_client::internal::{SqlFailure, SqlFence};
+use pyo3::prelude::*;
+
+use crate::call::Call;
+use crate::error::{python, to_python};
+use crate::lease::Leases;
+use crate::process::Local;
+
+/// One call of `fence`.
+#[pyclass(frozen)]
+pub(crate) struct Fence(Local<SqlFence>);
+
+#[pymethods]
+impl Fence {
+    #[classattr]
+    const FENCE: &str = SqlFence::FENCE;
+    #[classattr]
+    const PRUNE: &str = SqlFence::PRUNE;
+
+    /// Raises `LeaseLost` unless all leases are valid now.
+    #[new]
+    fn new(leases: Leases<'_>) -> PyResult<Self> {
+        let guards = leases.iter().map(|lease| Ok(lease.valid()?.guard()));
+        let fence = SqlFence::new(guards.collect::<PyResult<Vec<_>>>()?).map_err(to_python)?;
+        Ok(Self(Local::new(fence)))
+    }
+
+    fn argument(&self, has_begun: bool) -> PyResult<String> {
+        Ok(self.0.get()?.argument(has_begun))
+    }
+
+    /// The exception to raise in place of the driver's error, if any. A refused lease is now lost.
+    fn on_error(&self, sqlstate: &str, message: &str) -> PyResult<Option<PyErr>> {
+        Ok(match self.0.get()?.on_error(sqlstate, message) {
+            SqlFailure::Lost(loss) => Some(to_python(loss)),
+            SqlFailure::NotInstalled => {
+                Some(python::Error::new_err((SqlFence::NOT_INSTALLED, "FENCE_NOT_INSTALLED")))
+            }
+            SqlFailure::Other => None,
+        })
+    }
+
+    /// Lists the leases for a prune. The result is the arguments of `PRUNE`, or `None`.
+    fn list(&self, prefixes: String) -> PyResult<Call> {
+        let fence = self.0.get()?.clone();
+        Ok(Call::spawn(async move {
+            Ok(fence.list(&prefixes).await.map(|prune| (prune.prefix, prune.live)))
+        }))
+    }
+}
