@@ -29,6 +29,7 @@ final class Claim {
   /** How long a lease without maxHold is renewed after its client was closed. */
   private static final long HOLD_AFTER_CLOSE = 120 * Clock.SECOND;
 
+  final ClientContext context;
   final String resource;
   final String requestId;
   final String fencedAs;
@@ -50,7 +51,6 @@ final class Claim {
   /** The thread of {@link LeaseRequest#run}, while the work runs. */
   volatile Thread worker;
 
-  private final ClientContext context;
   private final long receivedAt = Clock.now();
 
   /** Whether a lease of the same acquire has had a stop notice, or was lost. */
@@ -232,9 +232,9 @@ final class Claim {
   }
 
   /** The claim stays until it is ended or runs out, because other threads may still work. */
-  synchronized void loseToStore(Failure refusal) {
+  synchronized void loseToStorage(String storage, Failure refusal) {
     update(Clock.now());
-    invalidate(refusal, "the store has refused its token: " + refusal.message(), Ending.LOSS);
+    invalidate(refusal, storage + " has refused its token: " + refusal.message(), Ending.LOSS);
   }
 
   /** Records and returns the loss that the response to a release has shown. */

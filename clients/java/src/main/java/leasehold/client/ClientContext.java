@@ -1,10 +1,12 @@
 package leasehold.client;
 
+import java.util.ArrayList;
 import java.util.List;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicLong;
+import java.util.function.Supplier;
 import leasehold.client.Failure.Kind;
 import leasehold.client.Identity.Purpose;
 
@@ -41,8 +43,23 @@ final class ClientContext {
 
   /** Returns the response of a read. An interrupt or {@link #close} ends it. */
   Json read(String method, Json request) {
-    var deadline = new Deadline(cluster.timeout);
-    var runner = CallRunner.interruptible();
+    return read(method, request, new Deadline(cluster.timeout), CallRunner.interruptible());
+  }
+
+  /** See {@link Leasehold#list}. It calls {@code deadline} for each page. */
+  List<ResourceStatus> list(String prefix, Supplier<Deadline> deadline, CallRunner runner) {
+    var resources = new ArrayList<ResourceStatus>();
+    String next = "";
+    do {
+      Json request = new Json().set("prefix", prefix).set("pageSize", 1_000);
+      Json page = read("List", request.set("pageToken", next), deadline.get(), runner);
+      page.messages("resources").forEach(state -> resources.add(Results.status(state)));
+      next = page.text("nextPageToken");
+    } while (!next.isEmpty());
+    return List.copyOf(resources);
+  }
+
+  private Json read(String method, Json request, Deadline deadline, CallRunner runner) {
     Runnable end = runner::abort;
     readers.add(end);
     try {

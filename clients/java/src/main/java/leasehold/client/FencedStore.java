@@ -162,7 +162,7 @@ public final class FencedStore {
       unnumbered.observe(revision);
       return revision;
     } else if (failure.isStaleToken() && lease != null) {
-      lease.claim.loseToStore(failure);
+      lease.claim.loseToStorage("the store", failure);
     }
     // These two refusals use up the sequence number, so all attempts get the same response.
     boolean isCertain = failure.is("VERSION_MISMATCH") || failure.is("VALUE_TOO_LARGE");
@@ -180,7 +180,8 @@ public final class FencedStore {
       return run(() -> read.apply(new Deadline(calls.timeout), CallRunner.uninterruptible()));
     } catch (LeaseLostException e) {
       if (lease != null) {
-        lease.claim.loseToStore(
+        lease.claim.loseToStorage(
+            "the store",
             new Failure(Kind.REFUSAL, e.reason(), e.getMessage(), e.metadata(), false, 0));
       }
       check();

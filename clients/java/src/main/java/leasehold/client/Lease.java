@@ -1,7 +1,10 @@
 package leasehold.client;
 
 import java.lang.System.Logger.Level;
+import java.sql.Connection;
+import java.sql.SQLException;
 import java.time.Duration;
+import java.util.List;
 import java.util.Objects;
 import java.util.OptionalInt;
 import java.util.concurrent.CancellationException;
@@ -95,6 +98,24 @@ public final class Lease implements AutoCloseable {
       Log.flush();
       throw loss.toException();
     }
+  }
+
+  /**
+   * Fences the connection's PostgreSQL transaction, in one round trip. Call it before the
+   * transaction reads or writes the resource's data. It waits for the open transaction of an
+   * earlier holder. From then on, PostgreSQL ends the session if it is idle in this transaction for
+   * the lease's ttl.
+   *
+   * <p>After any exception, roll the transaction back. This method never ends the transaction, and
+   * it works on an interrupted thread too.
+   *
+   * @throws LeaseLostException if the lease is over, or the database refuses its token
+   * @throws IllegalStateException if the connection is in autocommit mode
+   * @throws LeaseholdException with the reason {@code FENCE_NOT_INSTALLED}
+   * @throws SQLException for all other errors of the driver, such as a serialization failure
+   */
+  public void fence(Connection connection) throws SQLException {
+    SqlFence.fence(List.of(this), connection);
   }
 
   /** Returns how long the lease stays valid without a further renewal, or zero if it is over. */

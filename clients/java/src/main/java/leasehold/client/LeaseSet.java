@@ -1,5 +1,7 @@
 package leasehold.client;
 
+import java.sql.Connection;
+import java.sql.SQLException;
 import java.util.List;
 import java.util.NoSuchElementException;
 import java.util.concurrent.atomic.AtomicBoolean;
@@ -37,6 +39,11 @@ public final class LeaseSet implements AutoCloseable {
   /** Calls {@link Lease#check} for each lease. */
   public void check() {
     leases.forEach(Lease::check);
+  }
+
+  /** Like {@link Lease#fence}, for all leases in one statement. */
+  public void fence(Connection connection) throws SQLException {
+    SqlFence.fence(leases, connection);
   }
 
   /** Returns whether {@link Lease#shouldStop} is true for any lease. */

@@ -7,7 +7,6 @@ import java.net.InetAddress;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
-import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.Collection;
 import java.util.Comparator;
@@ -93,15 +92,8 @@ public final class Leasehold implements AutoCloseable {
    */
   public List<ResourceStatus> list(String prefix) {
     Checks.text("the prefix", prefix, 0, 256);
-    var resources = new ArrayList<ResourceStatus>();
-    String next = "";
-    do {
-      Json request = new Json().set("prefix", prefix).set("pageSize", 1_000);
-      Json page = context.read("List", request.set("pageToken", next));
-      page.messages("resources").forEach(state -> resources.add(Results.status(state)));
-      next = page.text("nextPageToken");
-    } while (!next.isEmpty());
-    return List.copyOf(resources);
+    return context.list(
+        prefix, () -> new Deadline(context.cluster.timeout), CallRunner.interruptible());
   }
 
   /**
