@@ -178,11 +178,11 @@ export class Claim {
   }
 
   /** The claim stays until it is ended or runs out, because other tasks may still work. */
-  loseToStore(refusal: LeaseLostError): void {
+  loseToStorage(storage: string, refusal: LeaseLostError): void {
     this.update();
     if (this.loss) return;
     this.#invalidate(refusal, "loss");
-    this.#announce(`the store has refused its token: ${refusal.message}`, "loss");
+    this.#announce(`${storage} has refused its token: ${refusal.message}`, "loss");
   }
 
   /** Records and returns the loss that the response to a release has shown. */
@@ -197,6 +197,11 @@ export class Claim {
     if (!this.#notice) return undefined;
     this.#recordLoss(this.#notice);
     return this.#lostBecause(this.#notice);
+  }
+
+  check(): void {
+    this.update();
+    if (this.loss) throw this.loss;
   }
 
   remaining(time = now()): number {

@@ -11,23 +11,13 @@ import { backgroundDeadline, Deadline } from "./deadline.js";
 import { LeaseLostError, outcomeUnknown } from "./errors.js";
 import { grantOfLock } from "./grant.js";
 import { endAfterWork, Lease, LeaseSet } from "./lease.js";
+import { list, type ResourceStatus } from "./list.js";
 import { type Holder, observe, toHolder } from "./observe.js";
 import { type AcquireOptions, checkOptions } from "./options.js";
 import { Renewer } from "./renewer.js";
-import { type Failure, type GetResponse, type ResourceState, SWITCHED } from "./wire.js";
+import { type Failure, type GetResponse, SWITCHED } from "./wire.js";
 
 const UTF8 = new TextEncoder();
-
-/** An item of {@link Client.list}. Later versions can add fields. */
-export interface ResourceStatus {
-  readonly resource: string;
-  /** The oldest holder. There is none during a lock-delay, for example. */
-  readonly holder?: Holder;
-  /** The number of leases. */
-  readonly holderCount: number;
-  /** The number of waiting claims. */
-  readonly queueLength: number;
-}
 
 /** A snapshot of the leases of one client. Later versions can add fields. */
 export interface Stats {
@@ -98,8 +88,8 @@ export class Client implements AsyncDisposable {
     const loss = await endAfterWork(claims, hasFailed ? "abandon" : "release");
     const error = [loss, ...claims.map((claim) => claim.noticeAsLoss())].find(Boolean);
     if (error) {
-      const cause = hasFailed && result.reason !== error ? { cause: result.reason } : undefined;
-      throw new LeaseLostError(error.reason, error.message, error.metadata, cause);
+      const cause = hasFailed && result.reason !== error ? result.reason : error.cause;
+      throw new LeaseLostError(error.reason, error.message, error.metadata, cause === undefined ? {} : { cause });
     }
     if (hasFailed) throw result.reason;
     return result.value;
@@ -140,20 +130,7 @@ export class Client implements AsyncDisposable {
    * list is not a snapshot. It needs the permission `inspect`.
    */
   async list(prefix = ""): Promise<ResourceStatus[]> {
-    type Page = { resources?: ResourceState[]; nextPageToken?: string };
-    const request = { prefix: checkText("the prefix", prefix, 0, 256), pageSize: 1000 };
-    const states: ResourceState[] = [];
-    let page: Page = {};
-    do {
-      page = (await this.#context.read<Page>("List", { ...request, pageToken: page.nextPageToken })).response;
-      states.push(...(page.resources ?? []));
-    } while (page.nextPageToken);
-    return states.map(({ resource, lease, holderCount = 0, queueLength = 0 }) => ({
-      resource,
-      holder: lease && toHolder(lease),
-      holderCount: Number(holderCount),
-      queueLength: Number(queueLength),
-    }));
+    return list(this.#context, checkText("the prefix", prefix, 0, 256));
   }
 
   /**

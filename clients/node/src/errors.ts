@@ -29,7 +29,8 @@ export class UnavailableError extends LeaseholdError {
 
 /**
  * The work under a lease must stop. The message has the cause. The reason is `LEASE_LOST`, or `STALE_TOKEN` or
- * `BELOW_FLOOR` if the store has refused the token. For the signal of a lease that is still valid, it is `STOP_NOTICE`.
+ * `BELOW_FLOOR` if the store or the database has refused the token. For the signal of a lease that is still valid, it
+ * is `STOP_NOTICE`.
  */
 export class LeaseLostError extends LeaseholdError {
   override name = "LeaseLostError";

@@ -5,6 +5,7 @@ import type { Claim, Ending } from "./claim.js";
 import { now } from "./clock.js";
 import { Deadline } from "./deadline.js";
 import { LeaseLostError } from "./errors.js";
+import { fence, type PostgresClient } from "./fence.js";
 import type { Grant } from "./grant.js";
 import { toError } from "./wire.js";
 
@@ -116,8 +117,23 @@ export class Lease implements AsyncDisposable {
    * @throws LeaseLostError if the lease is over
    */
   check(): void {
-    this.#claim.update();
-    if (this.#claim.loss) throw this.#claim.loss;
+    this.#claim.check();
+  }
+
+  /**
+   * Fences the PostgreSQL transaction of a node-pg client, in one round trip. Call it after "begin", before the
+   * transaction reads or writes the resource's data. It waits for the open transaction of an earlier holder. After any
+   * error, roll the transaction back.
+   *
+   * From then on, PostgreSQL ends the session if it is idle in this transaction for the lease's ttl. The client's next
+   * query then fails. The library logs the client's "error" event, so that the event does not end the process.
+   *
+   * @throws LeaseLostError if the lease is over, or the database refuses its token
+   * @throws LeaseholdError with the reason `BAD_FIELD` for a `Pool`, or `FENCE_NOT_INSTALLED`
+   * @throws the other errors of node-pg, such as a serialization failure, or the code `LH005` without a transaction
+   */
+  fence(client: PostgresClient): Promise<void> {
+    return fence([this.#claim], client);
   }
 
   /** Returns for how many milliseconds the lease stays valid without a further renewal, or 0 if it is over. */
@@ -208,6 +224,11 @@ export class LeaseSet implements AsyncDisposable {
   /** Calls {@link Lease.check} for each lease. */
   check(): void {
     for (const lease of this.leases) lease.check();
+  }
+
+  /** Like {@link Lease.fence}, for all leases in one statement. */
+  fence(client: PostgresClient): Promise<void> {
+    return fence(this.#claims, client);
   }
 
   /** Releases all leases. If one has had a stop notice or was lost, the history says "abandoned" for all. */

@@ -277,7 +277,7 @@ export class FencedStore {
   }
 
   #reportLoss(error: unknown): unknown {
-    if (error instanceof LeaseLostError && this.#lease) Lease.claimOf(this.#lease).loseToStore(error);
+    if (error instanceof LeaseLostError && this.#lease) Lease.claimOf(this.#lease).loseToStorage("the store", error);
     return error;
   }
 }
