@@ -42,7 +42,8 @@
 //
 // A process can pause right after a check, and write when its lease has ended. No lock can prevent that. So send
 // [Lease.Token] with every write, and let the storage refuse a token that is smaller than the largest it has seen. A
-// [Store] does so. For storage that cannot check tokens, set [Options.LockDelay].
+// [Store] does so, and so does your own PostgreSQL database after [Lease.Fence]. For storage that cannot check tokens,
+// set [Options.LockDelay].
 //
 // If the work reads before it writes, it must also send the token before the read, as [FencedStore.Get] does. Otherwise
 // the old holder can write between that read and the write. docs/databases.md shows this for your own database.

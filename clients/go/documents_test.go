@@ -83,7 +83,9 @@ func TestReadmeTestsPassAndDetectMissingFencing(t *testing.T) {
 	files := map[string]string{"metrics_test.go": metricsTest}
 	for _, block := range blocks(t, "README.md", "go")[1:] {
 		name, _, _ := strings.Cut(strings.TrimPrefix(block, "// "), "\n")
-		files[name] = block
+		if name != "pay.go" { // It needs PostgreSQL, so tests/e2e/postgresql/libraries/test_guides.py runs it.
+			files[name] = block
+		}
 	}
 	scripts := blocks(t, "README.md", "sh")
 	install, _, _ := strings.Cut(scripts[0], "leasehold dev")

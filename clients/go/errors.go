@@ -17,12 +17,12 @@ var (
 	// still valid: see [Options.Notice], [Options.MaxHold], [Client.Close] and [Client.RunShards]. "leasehold revoke"
 	// also causes it. The reason is STOP_NOTICE.
 	ErrNotice = errors.New("leasehold: the lease ends soon")
-	// ErrLost means that a lease is over: it has expired, the cluster or this process has ended it, or a store has
-	// refused its token. The reason is LEASE_LOST, or a reason listed for [ErrStaleToken].
+	// ErrLost means that a lease is over: it has expired, the cluster or this process has ended it, or a store or a
+	// database has refused its token. The reason is LEASE_LOST, or a reason listed for [ErrStaleToken].
 	ErrLost = errors.New("leasehold: the lease is lost")
 	// ErrStaleToken means that the store has refused the token, because it has seen a newer one, was restored, or has
 	// learned that the token does not hold the resource. The lease is then lost, so such an error also matches [ErrLost].
-	// The reason is STALE_TOKEN or BELOW_FLOOR.
+	// [Lease.Fence] returns it if the database refuses the token. The reason is STALE_TOKEN or BELOW_FLOOR.
 	ErrStaleToken = errors.New("leasehold: the token is stale")
 	// ErrVersionMismatch means that the condition of [Mutation.Expecting] is false. The reason is VERSION_MISMATCH.
 	ErrVersionMismatch = errors.New("leasehold: the key version does not match")
@@ -34,10 +34,11 @@ var (
 )
 
 // An Error describes a failure. Every error of this package wraps an *Error, or the error of the caller's context.
+// [Lease.Fence] can also return the error of the database driver.
 type Error struct {
 	// Reason is the stable name of the error, such as HELD, BAD_FIELD, NOT_ALLOWED or OTHER_CLUSTER. The files
 	// lease.proto and store.proto list the reasons of the servers. The client adds STOP_NOTICE, LEASE_LOST, CLOSED,
-	// UNREACHABLE and BAD_CERTIFICATE. A newer server can send further reasons.
+	// UNREACHABLE, BAD_CERTIFICATE and FENCE_NOT_INSTALLED. A newer server can send further reasons.
 	Reason string
 	// Message is a human-readable description.
 	Message string
@@ -49,14 +50,15 @@ type Error struct {
 	isTransient bool   // whether a server's error matches ErrUnavailable, even if this client does not know its reason
 	isUnsettled bool   // whether a server's error leaves open that the attempt had an effect
 	isTimeout   bool   // whether the attempt has reached its deadline
-	why         string // for STOP_NOTICE and LEASE_LOST: the message without the name of the lease
+	why         string // for a stop notice or a loss, except a store's refusal: the message without the lease's name
 	wrapped     error
 }
 
 // Error returns the message.
 func (e *Error) Error() string { return "leasehold: " + e.Message }
 
-// Unwrap returns the stop notice and the later loss behind an error of [Client.Do], and nil for other errors.
+// Unwrap returns the stop notice and the later loss behind an error of [Client.Do], the driver's error behind an error of
+// [Lease.Fence], and nil for other errors.
 func (e *Error) Unwrap() error { return e.wrapped }
 
 // Is reports whether the error is of a kind such as [ErrHeld].
@@ -83,7 +85,7 @@ func (e *Error) Is(kind error) bool {
 
 // explanation returns why a lease has got a stop notice or was lost.
 func (e *Error) explanation() string {
-	if e.Is(ErrStaleToken) {
+	if e.Is(ErrStaleToken) && e.why == "" {
 		return "the store has refused its token: " + e.Message
 	}
 	return e.why

@@ -217,7 +217,8 @@ func (l *Lease) SetNote(ctx context.Context, note string) error {
 // the background. If the lease was lost before this call, according to the local clock or the cluster's response, the
 // error matches [ErrLost], and the lock-delay applies. A stop notice alone does not cause this error.
 //
-// After a store has refused the token, Release frees the resource as usual, and its error matches [ErrStaleToken].
+// After a store or a database has refused the token, Release frees the resource as usual, and its error matches
+// [ErrStaleToken].
 //
 // The cluster's history says "released". After a stop notice or a loss it says "abandoned", because the work may be
 // incomplete.
@@ -295,8 +296,8 @@ func (l *Lease) lose(why string, how ending) {
 	}
 }
 
-// loseToken marks the lease as lost, because a store has refused its token. The claim stays until the application ends
-// it or its validity runs out, because other goroutines may still work.
+// loseToken marks the lease as lost, because a store or a database has refused its token. The claim stays until the
+// application ends it or its validity runs out, because other goroutines may still work.
 func (l *Lease) loseToken(refusal *Error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
