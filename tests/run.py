@@ -38,6 +38,7 @@ PLAIN_GO_DRIVER = "cd clients/go && go build -o ../../target/plain-go-driver ./i
 PYTHON_DRIVERS = "target/python-client/bin/python clients/python/tests/drivers"
 JAVA_DRIVER, NODE_DRIVER = "tests/conformance/drivers/java", "target/node/bin/node clients/node/tests/driver.js"
 WHEEL, JARS, NPM_PACKAGE = (f"clients/{language}/test build" for language in ("python", "java", "node"))
+FENCE_DRIVERS = " && ".join(f"tests/e2e/postgresql/drivers/{language}/build" for language in ("go", "java", "rust"))
 RELEASE_TOOLS = "docker helm java node syft"
 # This build reuses the libraries of the quick tests, and does not overwrite their binary.
 PORTABLE = (
@@ -276,6 +277,7 @@ def timed_suites(seed):
 
 def waiting_suites(seed):
     """The suites with real processes that only wait for states. With release builds, one of them runs beside the timed suites."""
+    fences = "tests/e2e/postgresql/libraries"
     files = "pytest tests/e2e/fenced_files -n 2 --dist loadscope"
     return [
         Suite("privileged", "cargo test --locked --workspace --tests -- --ignored --skip engines::postgres::", binaries=""),
@@ -304,7 +306,15 @@ def waiting_suites(seed):
         ),
         Suite("web-ui", "pytest tests/e2e/web_ui", tools="chromium ip"),
         # In parallel, because many of its tests wait for a timeout of the store.
-        Suite("postgresql", "pytest tests/e2e/postgresql -n 8", gate=True, tools="postgresql pgbouncer openssl ps"),
+        Suite("postgresql", f"pytest tests/e2e/postgresql -n 8 --ignore={fences}", gate=True, tools="postgresql pgbouncer openssl ps"),
+        Suite(
+            "library-fences",
+            f"{FENCE_DRIVERS} && pytest {fences} -n 3 --dist loadgroup",
+            f"{FENCE_DRIVERS} && pytest {fences} --long",
+            gate=True,
+            tools="go go-drivers java node postgresql pgbouncer",
+            needs=(WHEEL, JARS, NPM_PACKAGE),
+        ),
         Suite("files", files, f"{files} --long", tools="seaweedfs"),
         Suite("databases", "pytest tests/e2e/test_databases.py", tools="databases"),
         Suite("upgrade", "pytest tests/e2e/test_upgrade.py", tools="postgresql", needs=("tests/build-previous-release",)),

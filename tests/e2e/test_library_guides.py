@@ -25,6 +25,8 @@ POM = (ROOT / "clients/java/pom.xml").read_text()
 def save_examples(guide, language, directory_of):
     """Saves each example under the name in its first line."""
     for code in blocks(guide, language):
+        if "org.springframework" in code:
+            continue  # tests/e2e/java/test_jdbc.py runs it.
         name = code.split()[1]
         directory_of(name).mkdir(parents=True, exist_ok=True)
         (directory_of(name) / name).write_text(code)
@@ -64,6 +66,7 @@ def node(module_directory):
     shutil.copy(*ROOT.glob("target/node-client/*.tgz"), project)
     variables["PATH"] += f":{os.path.dirname(os.environ.get('LEASEHOLD_BINARY', ROOT / 'target/release/leasehold'))}"
     assert "wrote with token" in run("bash", "-ec", block(NODE_GUIDE, "npm install ./"), cwd=project, env=variables)
+    shutil.copytree(ROOT / "target/node-pg/node_modules", project / "node_modules", dirs_exist_ok=True)
     options = ["--noEmit", "--checkJs", "--strictNullChecks", "--module", "nodenext", "--typeRoots", NODE / "types", "--skipLibCheck"]
     run("node", NODE / "lib/node_modules/typescript/bin/tsc", *options, *project.glob("*.mjs"), cwd=project, env=variables)
     assert re.search(r"pass 1\n.*fail 0\n", run("node", "--test", cwd=project, env=variables))
@@ -117,17 +120,40 @@ def test_a_leader_hands_over_at_sigterm_and_campaigns_again_after_a_revocation(e
     expect_output(follower, "leader: second")
 
 
-def test_the_jdbc_transaction_commits_and_is_refused_after_a_larger_token(java, cluster, directory):
-    database = Server(directory, "primary")
-    database.port = free_port()
-    install(database.create().start("listen_addresses=127.0.0.1").url())
-    database.sql("create table accounts as select '7' as id, 0::bigint as balance", "select leasehold.protect('accounts')")
-    variables = cluster.environment() | {"JDBC_URL": f"jdbc:postgresql://127.0.0.1:{database.port}/postgres?user=postgres"}
-    run(*java("payments"), env=variables)
-    database.sql(f"select leasehold.fence('account/7', {1 << 62})")
-    late = attempt(*java("payments"), env=variables)
-    assert late.returncode and str(1 << 62) in late.stderr, late.stderr
+@pytest.fixture
+def database(directory):
+    server = Server(directory, "primary")
+    server.port = free_port()
+    install(server.create().start("listen_addresses=127.0.0.1").url())
+    server.sql("create table accounts as select '7' as id, 0::bigint as balance", "select leasehold.protect('accounts')")
+    return server
+
+
+@pytest.fixture
+def variables(database, directory):
+    """The environment of a program with a cluster and a database."""
+    address = f"127.0.0.1:{database.port}/postgres"
+    urls = {"DATABASE_URL": f"postgresql://postgres@{address}", "JDBC_URL": f"jdbc:postgresql://{address}?user=postgres"}
+    return Cluster(directory, size=1).environment() | urls
+
+
+def test_the_fenced_transaction_commits_and_is_refused_after_a_larger_token(example, database, variables):
+    run(*example("payments"), env=variables)
+    database.sql("begin", f"select leasehold.fence('account/7', {1 << 62})", "commit")
+    late = attempt(*example("payments"), env=variables)
+    assert late.returncode and re.search(f"LeaseLost(Error|Exception): .*{1 << 62}", late.stderr), late.stderr
+    assert re.search(r"Caused by: org.postgresql|\[cause\]: error: token", late.stderr), late.stderr
     assert database.sql("select balance from accounts") == [(100,)]
+
+
+def test_the_node_example_survives_the_end_of_its_session_and_its_pool_recovers(node, database, variables):
+    _, program = command = node("paused")
+    helper = block(NODE_GUIDE, "// payments.mjs").split("await client.run")[0]
+    program.write_text(helper + (ROOT / "tests/e2e/postgresql/drivers/node/paused.mjs").read_text())
+    done = attempt(*command, env=variables)
+    assert done.returncode == 0, done.stderr
+    assert done.stderr.count("a connection to PostgreSQL has ended") == 1 and "idle-in-transaction timeout" in done.stderr, done.stderr
+    assert database.sql("select balance from accounts") == [(20,)]
 
 
 def test_the_examples_of_the_migration_guide_say_that_ci_does_not_compile_them():

@@ -148,21 +148,24 @@ fn every_command_fails_in_time_if_the_server_is_hung_dead_or_unknown() {
 }
 
 #[test]
-fn install_sql_fails_if_psql_fails_and_never_prints_the_password() {
+fn install_sql_says_that_nothing_was_changed_only_if_psql_shows_it() {
     let (directory, sql) =
         (tempfile::tempdir().unwrap(), leasehold(&["data", "install-sql"]).stdout);
-    let psql = "#!/bin/sh\ncat > input; printf 'bad \"%s\"' \"$*\" >&2; exit $STATUS";
+    let psql = "#!/bin/sh\ncat > input; printf \"$TAGS\"; echo \"bad $*\" >&2; exit $STATUS";
     write_script(&directory.path().join("psql"), psql);
     let path = format!("{}:{}", directory.path().display(), std::env::var("PATH").unwrap());
-    for (url, status, expected, printed) in [
-        ("postgresql://db", "0", 0, "ON_ERROR_STOP=1"),
-        ("postgresql://db", "3", 1, "psql has failed"),
-        ("postgresql://ann:secret@db", "2", 1, "bad"),
-        ("host=db password=secret", "2", 1, "bad"),
+    for (tags, status, expected, printed) in [
+        ("BEGIN\nCOMMIT\n", "0", 0, "ON_ERROR_STOP=1"),
+        ("", "2", 1, "nothing was changed"),
+        ("BEGIN\n", "3", 1, "nothing was changed"),
+        ("BEGIN\n", "2", 1, "the outcome is unknown"),
+        ("", "137", 1, "the outcome is unknown"),
+        ("BEGIN\nCOMMIT\n", "3", 1, "the installation is incomplete"),
     ] {
         let mut command = Command::new(binary());
-        command.args(["data", "install-sql", url]).current_dir(&directory);
-        let output = command.env("PATH", &path).env("STATUS", status).output().unwrap();
+        command.args(["data", "install-sql", "postgresql://ann:secret@db"]).current_dir(&directory);
+        command.env("PATH", &path).env("TAGS", tags).env("STATUS", status);
+        let output = command.output().unwrap();
         assert_eq!(code(&output), Some(expected), "{output:?}");
         assert!(
             stderr(&output).contains(printed) && !stderr(&output).contains("secret"),

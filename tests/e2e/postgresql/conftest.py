@@ -5,7 +5,7 @@ Needs PostgreSQL 15 or later, and PgBouncer.
 
 import pytest
 
-from servers import Server, add_standby, chown_to_postgres, start_primary
+from servers import Server, add_standby, chown_to_postgres, recipe_statements, start_primary
 from stores import Leases, start_embedded
 from testkit import run, temporary_directory
 
@@ -41,3 +41,10 @@ def cluster(directory):
 def embedded(cluster):
     """The address of a store with the embedded engine."""
     return start_embedded(cluster).address
+
+
+@pytest.fixture
+def accounts(primary):
+    """The role `app` and its protected table, as in docs/postgresql.md."""
+    primary.sql("create role app login", "create table accounts (id text primary key, balance bigint)", "grant all on accounts to app")
+    primary.sql(*recipe_statements())

@@ -5,7 +5,7 @@
     (cd tests/comparison && cargo build --release)      # needs protoc, for the client of etcd
     tests/e2e/postgresql/measure.py
 
-Prints three tables. Each figure is the median of --rounds rounds, each of which measures all variants.
+Prints two tables. Each figure is the median of --rounds rounds, each of which measures all variants.
 """
 
 import argparse
@@ -13,14 +13,11 @@ import json
 import os
 import statistics
 
-from servers import bin_directory, start_pair
+from servers import start_pair
 from stores import Leases, replicas, start_embedded
 from testkit import LEASEHOLD, ROOT, run, run_script, temporary_directory
 
 PEERS = ROOT / "tests" / "comparison" / "target" / "release" / "leasehold-peers"
-UPDATE = "\\set id random(1, 1000)\nbegin;\n{fence}update accounts set balance = balance + 1 where id = :id;\ncommit;\n"
-# A resource for each row, as in the application that the fence protects. The token is above every floor that the stores' prunes raise.
-FENCE = f"select leasehold.fence('account/' || :id, {1 << 62});\n"
 
 
 def through_a_store(address, clients):
@@ -67,29 +64,6 @@ def busy_resource(*stores):
     return json.loads(rows.splitlines()[0])["per_second"]
 
 
-def transactions(server, fence, clients):
-    script = server.directory / "transaction.sql"
-    script.write_text(UPDATE.format(fence=fence))
-    load = [
-        "-n",
-        "-M",
-        "prepared",
-        "-f",
-        script,
-        "-c",
-        str(clients),
-        "-T",
-        str(options.seconds),
-        "-h",
-        server.directory,
-        "-p",
-        str(server.port),
-        "-U",
-        "postgres",
-    ]
-    return float(run(bin_directory() / "pgbench", *load, "postgres").split("tps = ")[1].split()[0])
-
-
 def arguments():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=5)
@@ -106,10 +80,6 @@ def main():
         cluster = Leases(directory)
         os.environ.update(cluster.environment())
         embedded = start_embedded(cluster)
-        primary.sql(
-            "create table accounts (id int primary key, balance int) with (fillfactor = 50)",
-            "insert into accounts select g, 0 from generate_series(1, 1000) g",
-        )
         with replicas(cluster, primary.url(), primary.url()) as [store, second]:
             figures = {}
             for _ in range(options.rounds):
@@ -123,9 +93,6 @@ def main():
                         figures.setdefault((clients, name), []).append(measured)
                 for name, stores in [("embedded", [embedded.address]), ("one", [store.address()]), ("two", [store.address(), second.address()])]:
                     figures.setdefault(("busy", name), []).append(busy_resource(*stores))
-                for clients in 3 * (1, 16):
-                    for name, fence in [("without", ""), ("with", FENCE)]:
-                        figures.setdefault((clients, name), []).append(transactions(primary, fence, clients))
         of = {name: statistics.median(measured) for name, measured in figures.items()}
     print("| writes a second | embedded | PostgreSQL | plain upserts | as one statement |\n|---|---:|---:|---:|---:|")
     for clients in (1, 64, 512):
@@ -133,10 +100,6 @@ def main():
         print(f"| {clients} client{'s' * (clients > 1)} | {figures} |")
     print("\n| operations a second | embedded | PostgreSQL | through two stores |\n|---|---:|---:|---:|")
     print(f"| one resource, 64 clients | {' | '.join(format(of['busy', name], ',.0f') for name in ('embedded', 'one', 'two'))} |")
-    print("\n| one-row transactions a second | plain | with `fence` | cost |\n|---|---:|---:|---:|")
-    for clients in (1, 16):
-        without, fenced = of[clients, "without"], of[clients, "with"]
-        print(f"| {clients} client{'s' * (clients > 1)} | {without:,.0f} | {fenced:,.0f} | {1 - fenced / without:.0%} |")
 
 
 if __name__ == "__main__":

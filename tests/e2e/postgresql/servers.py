@@ -9,7 +9,7 @@ import socket
 import sys
 import threading
 import time
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from urllib.parse import quote
 
 import psycopg
@@ -89,6 +89,11 @@ class Server:
                 done = admin.execute(statement)
             return done.fetchall() if done.description else []
 
+    def fence(self, resource, token, sequence=0):
+        """Fences in a transaction of its own. Returns the result."""
+        with self.connect() as connection:
+            return fence(connection, resource, token, sequence)
+
     def url(self, user="postgres", *others, database="postgres"):
         """The connection URL. It also lists `others`, which are servers of the same database."""
         hosts = [f"{quote(str(server.directory), safe='')}:{server.port}" for server in (self, *others)]
@@ -125,14 +130,14 @@ def add_standby(primary, name):
 
 
 @contextmanager
-def pooler(server, *settings):
-    """A PgBouncer in front of this server. Yields it as a server whose sessions belong to the user `store`."""
+def pooler(server, *settings, user="store"):
+    """A PgBouncer in front of this server. Yields it as a server whose sessions belong to `user`."""
     pool, config = Server(server.directory, f"pool-{time.monotonic_ns()}"), server.directory / "pool.ini"
     config.write_text(
         "\n".join(
             [
                 "[databases]",
-                f"postgres = host={server.directory} port={server.port} user=store",
+                f"postgres = host={server.directory} port={server.port} user={user}",
                 "[pgbouncer]",
                 f"unix_socket_dir = {server.directory}",
                 f"listen_port = {pool.port}",
@@ -182,12 +187,21 @@ def install(url):
 
 
 def start_primary(directory, fsync=False):
-    """A server with the fence. The role `store` has only the privileges listed in the header of postgresql.sql."""
+    """A server with the fence. The role `store` has only the privileges listed in the header of the SQL script."""
     primary = Server(directory, "primary", fsync).create().start()
     install(primary.url())
-    head = (ROOT / "crates" / "fence" / "postgresql.sql").read_text().splitlines()
+    head = (ROOT / "crates" / "fence" / "postgresql" / "begin.sql").read_text().splitlines()
     primary.sql("create role store login", *[line.removeprefix("--") for line in head if line.endswith(" to store;")])
     return primary
+
+
+def start_application_database(directory):
+    """A server with the fence, set up as docs/postgresql.md says. The role `app` can use the table `orders`, which is not protected."""
+    server = Server(directory, "primary").create().start()
+    install(server.url())
+    server.sql("create role app login", "create table orders (id int primary key, paid int not null default 0); grant all on orders to app")
+    server.sql(*[statement for statement in recipe_statements() if statement.startswith("grant")])
+    return server
 
 
 def start_pair(directory, fsync=False):
@@ -197,7 +211,10 @@ def start_pair(directory, fsync=False):
 
 
 def fence(connection, resource, token, sequence=0):
-    return connection.execute("select leasehold.fence(%s, %s, %s)", (resource, token, sequence)).fetchone()[0]
+    """Returns the result of the fence. Under autocommit, it gets a transaction of its own."""
+    is_alone = connection.autocommit and connection.info.transaction_status == psycopg.pq.TransactionStatus.IDLE
+    with connection.transaction() if is_alone else nullcontext():
+        return connection.execute("select leasehold.fence(%s, %s, %s)", (resource, token, sequence)).fetchone()[0]
 
 
 def refused(error, work):

@@ -1,9 +1,7 @@
-"""The fence in PostgreSQL (crates/fence/postgresql.sql), as applications use it."""
+"""The fence in PostgreSQL (crates/fence/postgresql), as applications use it."""
 
-import itertools
 import os
 import random
-import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -13,16 +11,9 @@ import psycopg
 import pytest
 
 from conformance.smoke import store_pb
-from servers import Server, fence, install, recipe_statements, refused
+from servers import Server, fence, install, refused
 from stores import fenced, log_of, reason_of, stub
 from testkit import LEASEHOLD, ROOT, TIMEOUT, attempt, block, json_rows, run, wait_for
-
-
-@pytest.fixture
-def accounts(primary):
-    """The role `app` and its protected table, as in docs/postgresql.md."""
-    primary.sql("create role app login", "create table accounts (id text primary key, balance bigint)", "grant all on accounts to app")
-    primary.sql(*recipe_statements())
 
 
 def assert_pays(primary, cluster, *command):
@@ -43,15 +34,19 @@ def test_the_sql_install_is_idempotent_and_grants_applications_only_fencing_acce
         admin.execute("grant usage on schema leasehold to app")
         with primary.connect("app", autocommit=True) as app:
             refused("42501", lambda: fence(app, "r", 1))
+            refused("42501", lambda: app.execute("""select leasehold.fence_leases('[{"resource": "r", "token": 1, "ttl_ms": 1}]')"""))
             admin.execute("grant execute on function leasehold.fence to app")
             install(primary.url())
+            admin.execute("select leasehold.protect('accounts')")
             assert fence(app, "r", 1)
             for forbidden in [
                 "select * from leasehold.mark",
                 "delete from leasehold.mark",
                 "select leasehold.raise_floor(9)",
                 "select setval('leasehold.floor', 9)",
-                "select leasehold.protect('accounts')",
+                "select leasehold.unprotect('accounts')",
+                "select leasehold.prune('', 9, '{}', '')",
+                "select leasehold.wait_for_holder('r', 9, '1ms')",
             ]:
                 refused("42501", lambda: app.execute(forbidden))
 
@@ -105,21 +100,9 @@ def test_the_database_owner_cannot_run_code_with_installer_privileges(primary):
     assert install().returncode == 0
     refused("42501", lambda: sql("owner", overload))
     refused("42501", lambda: sql("owner", *trigger))
-    sql("postgres", "select leasehold.protect('t')", "select leasehold.raise_floor(5)", "select leasehold.fence('r', 5)")
+    sql("postgres", "select leasehold.protect('t')", "select leasehold.raise_floor(5)", "begin", "select leasehold.fence('r', 5)", "commit")
     assert install().returncode == 0, "a protected table may belong to any role"
     reset()
-
-
-def test_a_connection_error_during_install_does_not_leak_the_password():
-    for url in [
-        "postgresql://u:s3cret@[::1/d",
-        "postgresql://u:s3cret%zz@localhost/d",
-        "postgresql://u:s3cret/x@localhost/d",
-        'postgresql://u:a"s3cret@[::1/d',
-        "host=localhost password=a s3cret",
-    ]:
-        done = attempt(LEASEHOLD, "data", "install-sql", url)
-        assert done.returncode == 1 and "psql: error" in done.stderr and "s3cret" not in done.stderr, done
 
 
 def test_invalid_argument_errors_list_the_allowed_values(primary, accounts):
@@ -192,69 +175,11 @@ def test_slow_writers_never_overwrite_data_from_a_newer_holder(primary, accounts
     assert counts["done"] > 50 and counts["stale"] > 50, counts
 
 
-def test_a_protected_table_can_be_modified_only_after_a_successful_fence_call(primary, accounts):
-    with primary.connect("app", autocommit=True) as app:
-        insert = lambda: app.execute("insert into accounts values ('7', 1) on conflict (id) do update set balance = accounts.balance + 1")
-        for change in [insert, lambda: app.execute("truncate accounts"), lambda: app.execute("delete from accounts")]:
-            refused("LH004", change)
-        with app.transaction():
-            assert fence(app, "protected/7", 5, 1)
-            insert()
-        assert fence(app, "protected/autocommit", 5)
-        assert "autocommit" in refused("LH004", insert)
-        # A driver that continues after the error, with a savepoint.
-        with app.transaction():
-            with app.transaction(force_rollback=True):
-                refused("LH001", lambda: fence(app, "protected/7", 4))
-            refused("LH004", insert)
-            raise psycopg.Rollback()
-        assert app.execute("select balance from accounts").fetchall() == [(1,)]
-
-
-def test_a_retried_write_has_no_effect_in_any_statement_order(primary, accounts):
-    new, repeat = "select leasehold.fence('order/new', 10)", "select leasehold.fence('order/repeat', 7, 1)"
-    change, undone = "update accounts set balance = balance", f"savepoint s; {new}; rollback to s"
-    released = lambda step: f"savepoint s; {step}; release s"
-    primary.sql(repeat)
-    with primary.connect("app") as app:
-        for steps in itertools.product([new, repeat, change, undone, released(repeat), released(change)], repeat=4):
-            changes = [at for at, step in enumerate(steps) if change in step]
-            is_allowed = not changes or new in steps[: changes[0]] and not any(repeat in step for step in steps)
-            execute = lambda: app.execute("; ".join(steps))
-            execute() if is_allowed else refused("LH004", execute)
-            app.rollback()
-
-
-def test_table_inheritance_does_not_bypass_fencing(primary):
-    primary.sql(
-        "create table whole (id int) partition by list (id)",
-        "create table one partition of whole for values in (1)",
-        "create table base (id int)",
-        "create table heir () inherits (base)",
-        "select leasehold.protect('one')",
-    )
-    refused("LH004", lambda: primary.sql("insert into whole values (1)"))
-    primary.sql(
-        *[f"select leasehold.protect('{table}')" for table in ("whole", "one", "whole", "base")],
-        "create table later partition of whole for values in (2)",
-    )
-    for table in ("later", "heir"):
-        refused("LH004", lambda: primary.sql(f"insert into {table} values (2)"))
-        primary.sql("begin", "select leasehold.fence('whole', 1)", f"insert into {table} values (2)", "commit")
-        assert primary.sql(f"select id from {table}") == [(2,)]
-
-
-def test_the_sql_file_can_be_reinstalled_during_an_open_transaction(primary):
-    with primary.connect() as app:
-        fence(app, "open", 1)
-        run(LEASEHOLD, "data", "install-sql", primary.url(), timeout=TIMEOUT)
-
-
 def test_raise_floor_and_retried_writes_wait_for_replication(primary, standby):
     """A naive protocol acknowledges a retried write from the visible mark, although no standby has that mark."""
 
     def cancelled_while_it_waits(statement):
-        thread = threading.Thread(target=lambda: primary.sql("set synchronous_commit = local", statement))
+        thread = threading.Thread(target=lambda: primary.sql("set synchronous_commit = local", "begin", statement, "commit"))
         thread.start()
         wait_for(lambda: primary.waiting_commits() or not thread.is_alive(), "a commit that waits or ends")
         cancelled = [primary.sql(f"select pg_cancel_backend({pid})") for pid in primary.waiting_commits()]
@@ -288,8 +213,9 @@ def test_a_raised_token_floor_applies_to_already_open_transactions(primary, acco
         refused("LH003", lambda: fence(early, "floor/early2", 999))
 
 
-def test_the_recipe_in_python_works(primary, accounts, cluster):
-    assert_pays(primary, cluster, LEASEHOLD, "lock", "account/7", "--", sys.executable, "-c", block("postgresql.md", "# pay.py"))
+def test_the_recipe_in_the_shell_works(primary, accounts, cluster, directory):
+    (directory / "pay.sh").write_text(block("postgresql.md", "# pay.sh"))
+    assert_pays(primary, cluster, LEASEHOLD, "lock", "account/7", "--", "sh", directory / "pay.sh")
 
 
 @pytest.fixture(scope="module")
@@ -301,7 +227,7 @@ def rust_programs():
 
 def test_the_recipe_in_rust_works(primary, accounts, cluster, rust_programs):
     program = (ROOT / "crates" / "store" / "examples" / "pay.rs").read_text()
-    recipe = block("postgresql.md", "leasehold.fence", "rust")
+    recipe = block("postgresql.md", "lease.fence", "rust")
     assert recipe.split() == program[program.index("let lease") : program.index("Ok(())")].split(), "the document has another program"
     assert_pays(primary, cluster, rust_programs["pay"])
 

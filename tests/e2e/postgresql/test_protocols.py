@@ -60,7 +60,8 @@ def the_mark_is_kept_beside_the_data(connection, token, value, pause):
 
 
 def the_fence_has_a_transaction_of_its_own(connection, token, value, pause):
-    connection.execute("select leasehold.fence('tried', %s)", (token,))
+    with connection.transaction():
+        connection.execute("select leasehold.fence('tried', %s)", (token,))
     pause()
     with connection.transaction():
         change(connection, token, value)

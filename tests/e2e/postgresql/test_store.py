@@ -121,7 +121,7 @@ def test_the_store_leaks_no_session_state_to_a_pooler_and_reports_unsupported_mo
                 assert (found := pool.sql(left)) == [], (settings, found)
 
 
-def test_a_store_accepts_the_certificates_that_psql_accepts(directory, cluster):
+def test_a_store_accepts_the_certificates_that_psql_accepts_or_names_the_cause(directory, cluster):
     server = Server(directory, "tls").create()
     server.port = free_port()
     openssl = lambda line: run("openssl", *line.split(), user="postgres", cwd=server.data)
@@ -146,19 +146,27 @@ def test_a_store_accepts_the_certificates_that_psql_accepts(directory, cluster):
     assert plain.address() and "not encrypted" in plain.output()
     plain.kill()
     assert "does not support TLS" in store(f"?sslmode=prefer&sslrootcert={server.data}/ca.crt").refusal()
-    for make, ca, is_accepted in [
-        (f"{own} /CN=db {name}DNS:localhost", "server", True),
-        (f"{own} /CN=localhost", "server", True),
-        (dated(1999, 2099), "server", True),
-        (f"{own} /CN=db {name}DNS:localhost {by_ca}", "ca", True),
-        (f"{own} /O=corp/CN=localhost {by_ca}", "ca", True),
-        (f"{own} /CN=db", "server", False),
-        (f"{own} /CN=localhost {name}DNS:db", "server", False),
-        (f"{own} /CN=db {by_ca}", "ca", False),
-        (f"{own} /CN=localhost", "ca", False),
-        (f"{own} /CN=localhost -addext basicConstraints=CA:FALSE", "ca", False),
-        (dated(1999, 2001), "server", False),
-        (dated(2098, 2099), "server", False),
+    # As in PostgreSQL's manual. Older releases of OpenSSL lack the option, and choose version 1 by themselves.
+    version_1 = "req -config /dev/null -in request -subj /O=corp/CN=localhost -CA ca.crt -CAkey ca.key"
+    version_1 += " -x509v1" * ("-x509v1" in attempt("openssl", "req", "-help").stderr)
+    for make, ca, is_accepted, cause in [
+        (f"{own} /CN=db {name}DNS:localhost", "server", True, None),
+        (f"{own} /CN=localhost", "server", True, None),
+        (dated(1999, 2099), "server", True, None),
+        (f"{own} /CN=db {name}DNS:localhost {by_ca}", "ca", True, None),
+        (f"{own} /O=corp/CN=localhost {by_ca}", "ca", True, None),
+        (version_1, "ca", True, "X.509 version 1"),
+        (f"{own} /CN=localhost -CA ca.crt -CAkey ca.key", "ca", True, "marked as a CA"),
+        (f"{own} /CN=localhost {by_ca} -sha512", "ca", True, "unsupported algorithm"),
+        (f"{own} /CN=localhost {by_ca} -addext extendedKeyUsage=clientAuth", "ca", False, "serverAuth"),
+        (f"{own} /CN=db", "server", False, "for another host"),
+        (f"{own} /CN=localhost {name}DNS:db", "server", False, "for another host"),
+        (f"{own} /CN=db {by_ca}", "ca", False, "for another host"),
+        (f"{own} /CN=localhost", "ca", False, "the certificate itself"),
+        (f"{own} /CN=localhost -addext basicConstraints=CA:FALSE", "ca", False, "another key"),
+        (f"{own} /CN=db {name}DNS:localhost -addext basicConstraints=CA:FALSE", "ca", False, "root CA"),
+        (dated(1999, 2001), "server", False, "renew"),
+        (dated(2098, 2099), "server", False, "clock"),
     ]:
         openssl(f"{make} -out server.crt")
         server.stop()
@@ -167,12 +175,16 @@ def test_a_store_accepts_the_certificates_that_psql_accepts(directory, cluster):
         by_psql = attempt(bin_directory() / "psql", "-c", "", url + options)
         assert (by_psql.returncode == 0) == is_accepted, (make, by_psql)
         replica = store(options)
-        if is_accepted:
+        if not cause:
             replica.address()
             assert server.sql("select distinct ssl from pg_stat_ssl join pg_stat_activity using (pid) where client_port > 0") == [(True,)]
             replica.kill()
         else:
-            assert "invalid peer certificate" in replica.refusal(), make
+            assert cause in (output := replica.refusal()) and ("root CA" in output) == (cause == "root CA"), (make, output)
+        if is_accepted and cause:
+            pinned = store(f"?sslmode=verify-full&sslrootcert={server.data}/server.crt")
+            assert "the certificate itself" in output and pinned.address(), "the advice must work"
+            pinned.kill()
 
 
 def test_the_store_accepts_hosted_database_urls_or_reports_the_unsupported_option(directory, cluster):
@@ -297,7 +309,7 @@ def test_a_new_database_must_be_bound_before_use_and_supports_pruning(primary, s
         for app, level in zip(snapshots, 2 * ["read committed", "repeatable read", "serializable"]):
             app.execute(f"set transaction isolation level {level}; select 1")
         # These transaction snapshots see neither the high-water mark nor the token floor that replaces it.
-        primary.sql(f"select leasehold.fence('order/unseen', {new})")
+        primary.fence("order/unseen", new)
         [pruned] = client.rows("data", "prune", "order/")
         assert (pruned["floor"], pruned["deleted"], pruned["kept"], pruned["oldest_lease"]["resource"]) == (held, 1500, 1, "order/held"), pruned
         for app, code in zip(snapshots[:3], ["LH003", "40001", "40001"]):
@@ -467,7 +479,7 @@ def test_an_operator_repairs_mistyped_floors_and_marks_even_after_a_restore(dire
         old = cluster.acquire("mistyped/old")
         append(store, "mistyped/mark", cluster.acquire("mistyped/mark"), 1, "kept")
         cluster.release("mistyped/mark")
-        server.sql(f"select leasehold.fence('mistyped/mark', {huge})")
+        server.fence("mistyped/mark", huge)
         server.sql(f"select leasehold.raise_floor({huge + 1})", f"insert into leasehold.prefix_floor values ('mistyped/', {huge + 2})")
         restore_dump("--clean")(server)()
         wait_for_error("--mistyped", client, "data", "adopt", cluster.id)
@@ -553,7 +565,7 @@ def test_a_database_mismatch_is_detected_even_if_counting_rows_is_slow(primary, 
 
 
 def test_an_operator_resets_a_mark_although_the_first_store_is_down(primary, client):
-    primary.sql(f"select leasehold.fence('forged', {1 << 62})")
+    primary.fence("forged", 1 << 62)
     client.run("--store", f"127.0.0.1:1,{client.store}", "data", "reset-mark", "forged")
     assert status(stub(client.store)).highest_token < 1 << 62
 

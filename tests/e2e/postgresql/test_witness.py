@@ -100,7 +100,7 @@ def test_a_running_store_forgets_its_confirmations_when_a_restore_loses_only_a_m
         restore = snapshot(primary)
         assert [retried(lambda: log_of(store, "job", token)) for token in (old, int(old))] == ["old", "old"]
         new = cluster.acquire("job")
-        primary.sql(f"select leasehold.fence('job', {new})")
+        primary.fence("job", new)
         late = lambda token: append(store, "job", token, 2, ", late")
         assert reason(lambda: late(old)) == "STALE_TOKEN"
         # Without its cluster, the store cannot begin a new run. So the transaction itself must notice the restore.
@@ -207,7 +207,9 @@ def test_the_store_prunes_past_a_long_lived_lease_and_old_tokens_stay_refused(pr
     leader, old, data = map(cluster.acquire, ["order/leader", "order/0", "order/data"])
     cluster.release("order/0")
     # These marks are a few too few for a prune. The store creates the rest.
-    primary.sql(f"select leasehold.fence('order/' || n, {old}) from generate_series(0, 979) as n")
+    primary.sql("begin", f"select leasehold.fence('order/' || n, {old}) from generate_series(0, 979) as n", "commit")
+    # An earlier prune has left these floors around a lease that has ended since.
+    primary.sql("insert into leasehold.prefix_floor values ('order/x1', 1), ('order/x3', 1)")
     with replicas(cluster, primary.url("store"), settings=[UNREPLICATED]) as [replica], primary.connect(autocommit=True) as app:
         store = replica.stub()
         append(store, "order/data", data, 1, "kept")
@@ -216,6 +218,7 @@ def test_the_store_prunes_past_a_long_lived_lease_and_old_tokens_stay_refused(pr
         for name in [f"order/{number}" for number in range(1_000, 1_020)]:
             log_of(store, name, cluster.acquire(name))
         wait_for(lambda: primary.sql(f"select count(*) from leasehold.mark where token = {old}") == [(0,)], "a prune")
+        wait_for(lambda: primary.sql("select prefix from leasehold.prefix_floor where prefix like 'order/x%'") == [("order/x",)], "merged floors")
         refused("LH003", lambda: fence(app, "order/0", old))
         assert reason(lambda: append(store, "order/0", old, 1, "late")) == "BELOW_FLOOR"
         assert fence(app, "order/leader", leader) and append(store, "order/leader", leader, 1, "x")
