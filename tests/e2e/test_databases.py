@@ -8,6 +8,8 @@ import contextlib
 import itertools
 import os
 import queue
+import signal
+import sqlite3
 import sys
 import types
 from pathlib import Path
@@ -15,7 +17,7 @@ from pathlib import Path
 import pymysql
 import pytest
 
-from testkit import LEASEHOLD, ROOT, TIMEOUT, Process, attempt, block, run, wait_for
+from testkit import LEASEHOLD, ROOT, TIMEOUT, Cluster, Process, attempt, block, run, wait_for
 
 DOCUMENT = "databases.md"
 SERVERS = ROOT / "target" / "databases" / "bin"
@@ -24,24 +26,20 @@ ROWS = itertools.count(100)
 
 
 class Database:
-    """Subclasses define `options` for `connect`, and `without_fenced_read`: text replacements that make a read no longer raise the fence."""
+    """Subclasses define `options` for `Accounts`, and `without_fenced_read`: text replacements that make a read no longer raise the fence."""
 
     def source(self):
         return block(DOCUMENT, f"# fenced_{type(self).__name__.lower()}.py")
 
-    def connect(self, bug=()):
+    def connect(self, bug=(), **options):
         """The functions of the document's module, with a new connection. `bug` lists replacements in the module's text."""
         source, module = self.source(), {}
         for old, new in bug:
             assert source.count(old) == 1, f"cannot plant a bug, because the module does not have {old!r} exactly once"
             source = source.replace(old, new)
         exec(source, module)
-        connection = module["connect"](**self.options)
-        return types.SimpleNamespace(
-            connection=connection,
-            read=lambda *values: module["stamp_and_read"](connection, *values),
-            write=lambda *values: module["write"](connection, *values),
-        )
+        accounts = module["Accounts"](**self.options | options)
+        return types.SimpleNamespace(connection=accounts._connection, read=accounts.stamp_and_read, write=accounts.write)
 
     def before_each_statement(self, connection, hook):
         send = getattr(connection, self.sending_method)
@@ -73,6 +71,8 @@ def sql_without_stamp(token):
 
 class SQLite(Database):
     statements, without_fenced_read = 4, sql_without_stamp(":token")
+    with_default_connection = [(", isolation_level=None", "")]
+    short_wait, blocked = "pragma busy_timeout = 1", (sqlite3.OperationalError, "database is locked")
 
     def __init__(self, directory):
         self.options = {"path": directory / "bank.db"}
@@ -85,6 +85,8 @@ class SQLite(Database):
 
 class MySQL(Database):
     statements, without_fenced_read, sending_method = 4, sql_without_stamp("%(token)s"), "query"
+    with_default_connection = [(' autocommit=True, init_command="set autocommit = 1",', "")]
+    short_wait, blocked = "set innodb_lock_wait_timeout = 1", (pymysql.OperationalError, "1205.*Lock wait timeout exceeded")
 
     def __init__(self, directory):
         socket, setup = directory / "mysql.socket", directory / "setup.sql"
@@ -144,6 +146,11 @@ def redis(module_directory):
 
 @pytest.fixture(params=["sqlite", "mysql", "redis"])
 def database(request):
+    return request.getfixturevalue(request.param)
+
+
+@pytest.fixture(params=["sqlite", "mysql"])
+def sql_database(request):
     return request.getfixturevalue(request.param)
 
 
@@ -246,6 +253,95 @@ def test_a_row_is_fenced_until_it_is_deleted(database, tokens):
     assert fence.write(other, old, 1) and fence.read(row, new) == 0
     database.delete(row)
     assert fence.read(row, old) == 0 and fence.write(row, old, 1)
+
+
+def test_the_module_cannot_be_given_a_connection_without_autocommit(sqlite, mysql):
+    with pytest.raises(TypeError):
+        sqlite.connect(path=sqlite3.connect(sqlite.options["path"]))
+    with pytest.raises(TypeError):
+        mysql.connect(autocommit=False)
+
+
+def test_an_acknowledged_write_is_lost_only_on_the_default_connection(sql_database, tokens):
+    old, new = tokens
+    for bug, balance in ((), 1), (sql_database.with_default_connection, 0):
+        holder, row = sql_database.connect(bug), next(ROWS)
+        assert holder.read(row, old) == 0 and holder.write(row, old, 1)
+        holder.connection.close()
+        assert sql_database.connect().read(row, new) == balance
+
+
+def test_a_pause_after_the_stamp_blocks_the_successor_only_on_the_default_connection(sql_database, tokens):
+    old, new = tokens
+    successor, row, (error, message) = sql_database.connect(), next(ROWS), sql_database.blocked
+    sql(successor, sql_database.short_wait)
+    holder = sql_database.connect()
+    assert holder.read(row, old) == successor.read(row, new) == 0 and not holder.write(row, old, 1)
+
+    holder, row = sql_database.connect(sql_database.with_default_connection), next(ROWS)
+    with contextlib.closing(holder.connection):
+        assert holder.read(row, old) == 0
+        with pytest.raises(error, match=message):
+            successor.read(row, new)
+        holder.connection.commit()
+        assert successor.read(row, new) == 0 and not holder.write(row, old, 1)
+
+
+def test_a_pause_inside_a_statement_locks_sqlite_until_leasehold_lock_kills_the_holder(directory):
+    sqlite = SQLite(directory)
+    pausing = """
+import os, signal
+accounts, token = Accounts("bank.db"), int(os.environ["LEASEHOLD_TOKEN"])
+accounts.stamp_and_read(7, token)
+accounts._connection.create_function("pause", 0, lambda: print("paused", flush=True) or signal.raise_signal(signal.SIGSTOP))
+accounts._connection.execute("create temp trigger pause after update on accounts begin select pause(); end")
+accounts.write(7, token, 1)
+"""
+    cluster, successor = Cluster(directory, size=1), sqlite.connect()
+    holder = cluster.spawn("holder", "lock", "account/7", "--ttl", "3s", "--", sys.executable, "-c", sqlite.source() + pausing, cwd=directory)
+    wait_for(lambda: "paused" in holder.output(), "a holder that pauses", holder)
+    assert sql(successor, "pragma busy_timeout") == [5000]
+    sql(successor, sqlite.short_wait)
+    with pytest.raises(sqlite3.OperationalError, match="database is locked"):
+        successor.read(7, 1)
+    holder.send_signal(signal.SIGSTOP)
+    token = int(cluster.run("acquire", "account/7", "--wait", f"{TIMEOUT}s"))
+    sql(successor, f"pragma busy_timeout = {TIMEOUT * 1000}")
+    assert successor.read(7, token) == 0 and successor.write(7, token, 1)
+    holder.send_signal(signal.SIGCONT)
+
+
+def test_mysql_commits_the_statement_of_a_holder_that_pauses_before_the_response(mysql, tokens):
+    old, new = tokens
+    holder, successor, row = mysql.connect(), mysql.connect(), next(ROWS)
+    holder.read(row, old)
+    receive = holder.connection._read_query_result
+
+    def pause_and_receive(**options):
+        wait_for(lambda: sql(successor, f"select balance from accounts where id = {row}") == [1], "the commit")
+        assert successor.read(row, new) == 1 and successor.write(row, new, 2)
+        return receive(**options)
+
+    holder.connection._read_query_result = pause_and_receive
+    assert holder.write(row, old, 1) and successor.read(row, new) == 2
+
+
+@pytest.mark.parametrize("setting, value", [("autocommit", "0"), ("init_connect", "'set autocommit = 0'")])
+def test_the_module_commits_if_the_mysql_server_disables_autocommit(mysql, tokens, setting, value):
+    old, new = tokens
+    admin, row = mysql.connect(), next(ROWS)
+    # `init_connect` does not apply to an administrator.
+    for statement in ["create user if not exists app", "grant all on bank.* to app", f"set global {setting} = {value}"]:
+        sql(admin, statement)
+    try:
+        holder, trusting = mysql.connect(user="app"), mysql.connect([(' init_command="set autocommit = 1",', "")], user="app")
+    finally:
+        sql(admin, f"set global {setting} = default")
+    assert holder.read(row, old) == 0 and holder.write(row, old, 1)
+    holder.connection.close()
+    assert admin.read(row, new) == 1
+    if setting == "autocommit":
+        assert trusting.connection.get_autocommit() and sql(trusting, "select @@autocommit") == [0], "PyMySQL no longer needs `init_command`"
 
 
 def test_the_module_uses_the_documented_sql_statements(sqlite):
