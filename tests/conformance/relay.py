@@ -94,6 +94,10 @@ class Connection:
                 self._forward({client.fileno(): requests, node.fileno(): answers})
             if not self.is_reset:
                 client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 0, 0))
+                # Drains the input, as a node does. A close with unread data is a reset, which can hide a TLS alert.
+                client.shutdown(socket.SHUT_WR)
+                while client.recv(1 << 16):
+                    pass
 
     def _forward(self, directions):
         poll = select.poll()
