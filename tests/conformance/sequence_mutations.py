@@ -26,7 +26,7 @@ BUGS = [
     bug(
         "java-close-frees-lease", 18, "TWO HOLDERS", "Claim.java", 'sendNotice("the client was closed");', 'finish("it was closed", Ending.ABANDON);'
     ),
-    bug("node-lost-lease-passes-check", 2, "STILL VALID", "src/lease.ts", "if (this.#claim.loss) throw this.#claim.loss;", ""),
+    bug("node-lost-lease-passes-check", 2, "STILL VALID", "src/claim.ts", "if (this.loss) throw this.loss;", ""),
     bug("java-no-notice-at-max-hold", 17, "has no stop notice", "Claim.java", "noticePeriod || now >= renewUntil", "noticePeriod"),
     bug("node-loss-without-notice", 17, "has no stop notice", "src/claim.ts", "this.stop.abort(this.loss);", ""),
     bug("node-loss-is-not-logged", 15, "WRONG LOG", "src/claim.ts", 'if (how === "loss") this.#recordLoss(why);', ""),
