@@ -132,7 +132,7 @@ def cpu_bound_suites(seed, profile):
         # Without optimisation, because each of these programs would take minutes to link.
         Suite(
             "tool-units",
-            f"{UNITS} 2>&1 | tee -a /dev/stderr | grep -oE 'target/debug/deps/leasehold_(sim|model|chaos|attack|cost)-[0-9a-f]+' | xargs -n1 env",
+            f"{UNITS} 2>&1 | tee -a /dev/stderr | grep -oE 'target/debug/build/.*/leasehold_(sim|model|chaos|attack|cost)-[0-9a-f]+' | xargs -n1 env",
             binaries="",
             needs=(UNITS,),
         ),

@@ -14,7 +14,7 @@ jobs:
     uses: ./.github/workflows/part.yml
     with: { part: gate, minutes: 60 }
 
-  # The README's two commands, with the oldest Rust.
+  # The README's two commands, on each platform.
   readme:
     strategy:
       fail-fast: false
@@ -23,7 +23,7 @@ jobs:
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 45
     env:
-      RUSTUP_TOOLCHAIN: 1.90.0
+      RUSTUP_TOOLCHAIN: 1.100.1
     steps:
       - uses: actions/checkout@v5
         with: { persist-credentials: false }
@@ -51,9 +51,9 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with: { persist-credentials: false }
-      - run: rustup toolchain install 1.90.0 --profile minimal
+      - run: rustup toolchain install 1.100.1 --profile minimal
       - uses: Swatinem/rust-cache@v2
-      - run: cargo +1.90.0 test --locked --package leasehold-client --package leasehold-clock
+      - run: cargo +1.100.1 test --locked --package leasehold-client --package leasehold-clock
 
   # The client runs on Windows, and its cluster in WSL.
   windows-go:

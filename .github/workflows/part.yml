@@ -16,7 +16,7 @@ jobs:
     timeout-minutes: ${{ inputs.minutes }}
     env:
       # Pinned, because lints and the instruction counts of tests/cost depend on the compiler.
-      RUSTUP_TOOLCHAIN: 1.95.0
+      RUSTUP_TOOLCHAIN: 1.100.1
     steps:
       - uses: actions/checkout@v5
         # The suite `upgrade` builds the previous release from the history.

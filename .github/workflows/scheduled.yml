@@ -20,7 +20,7 @@ jobs:
       - uses: actions/checkout@v5
         with: { persist-credentials: false }
       - uses: EmbarkStudios/cargo-deny-action@v2
-        with: { command: check advisories, manifest-path: "${{ matrix.manifest }}", rust-version: 1.95.0 }
+        with: { command: check advisories, manifest-path: "${{ matrix.manifest }}", rust-version: 1.100.1 }
 
   full:
     uses: ./.github/workflows/part.yml

@@ -238,7 +238,7 @@ impl Client {
 
 /// Adds a hint to `HELD` if this client is the holder. The library already does so for `WAIT_OVER`.
 async fn mention_own_lease(client: &library::Client, mut failure: Failure) -> Failure {
-    if matches!(failure.error, Error::Refused(Refusal::Held { .. }))
+    if matches!(*failure.error, Error::Refused(Refusal::Held { .. }))
         && let Some(resource) = failure.metadata.get("resource")
         && client.holds(resource).await
     {

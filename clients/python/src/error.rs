@@ -27,14 +27,14 @@ type Arguments = (String, &'static str, HashMap<String, String>);
 
 /// An error of the library, with the message and the metadata for Python.
 pub(crate) struct Failure {
-    pub(crate) error: Error,
+    pub(crate) error: Box<Error>,
     pub(crate) message: String,
     pub(crate) metadata: HashMap<String, String>,
 }
 
 impl<E: Into<Error>> From<E> for Failure {
     fn from(error: E) -> Self {
-        let error = error.into();
+        let error = Box::new(error.into());
         Self { message: error.to_string(), metadata: error.metadata(), error }
     }
 }
@@ -47,7 +47,7 @@ impl From<Failure> for PyErr {
 
 pub(crate) fn to_python(failure: impl Into<Failure>) -> PyErr {
     let Failure { error, message, metadata } = failure.into();
-    let create: fn(Arguments) -> PyErr = match &error {
+    let create: fn(Arguments) -> PyErr = match &*error {
         Error::BadField(_) => return PyValueError::new_err(message),
         _ if error.is_held() => python::Held::new_err,
         Error::Lost(reason) if reason.store_refusal().is_some() => python::StaleToken::new_err,

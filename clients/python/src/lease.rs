@@ -280,7 +280,9 @@ pub(crate) fn end_all(leases: Leases<'_>, work_stopped: bool, wait: Wait) -> Cal
     Call::new(async move {
         let answers = answers?.await;
         for (answer, (resource, token)) in answers.iter().zip(names) {
-            if let Err(Failure { error: Error::Lost(why), .. }) = answer {
+            if let Err(failure) = answer
+                && let Error::Lost(why) = &*failure.error
+            {
                 return Err(lost(&resource, token, why));
             }
         }

@@ -1,6 +1,5 @@
 //! The runtime of this process, and the rule for forks: a child never touches what it inherits.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::{io, mem, process, thread};
@@ -114,7 +113,7 @@ impl Process {
 }
 
 /// See [`Process::defer`].
-pub(crate) type Deferred = oneshot::Sender<Infallible>;
+pub(crate) type Deferred = oneshot::Sender<!>;
 
 /// Starts all deferred work. The future waits for its end. `None` if this process has no runtime.
 pub(crate) fn announce_exit() -> Option<impl Future<Output = ()>> {

@@ -1,6 +1,5 @@
 //! Fetches the backups of a cluster and of a store.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -149,7 +148,7 @@ impl Admin {
     /// Sends cheap calls so that the store does not send keepalive pings. On a slow link, a ping
     /// would be queued behind the backup data and time out, which closes the connection. For the
     /// same reason, `channel` must not send pings either.
-    async fn send_heartbeats(&self, channel: Channel) -> Infallible {
+    async fn send_heartbeats(&self, channel: Channel) -> ! {
         let (mut calls, mut due) = (FuturesUnordered::new(), self.config.runtime.sleep(HEARTBEAT));
         loop {
             tokio::select! {

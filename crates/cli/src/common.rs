@@ -96,6 +96,6 @@ fn timeout(text: &str) -> Result<Duration, String> {
 }
 
 /// Allows spaces after the commas of a list.
-fn trimmed(text: &str) -> Result<String, std::convert::Infallible> {
+fn trimmed(text: &str) -> Result<String, !> {
     Ok(text.trim().to_owned())
 }

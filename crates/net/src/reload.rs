@@ -1,6 +1,5 @@
 //! Hot reloading of files.
 
-use std::convert::Infallible;
 use std::error::Error;
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -20,7 +19,7 @@ pub(crate) const HIDDEN_PATH: &str =
     "the file (its name is hidden, because it may be the secret itself)";
 
 /// Asks the thread to read the files now. The thread drops the sender when it has finished.
-type ReloadRequest = oneshot::Sender<Infallible>;
+type ReloadRequest = oneshot::Sender<!>;
 
 /// A value parsed from files. A background thread polls the files every second. If they changed, it
 /// replaces the value. If the new files are not valid, it logs an error and keeps the old value.

@@ -109,7 +109,7 @@ fn check_against_leases(
                 ([view.line, first.1], format!("token {seen} was read as the holder {message}"))
             }
             Some(seen) if seen == token && has_ended => {
-                let ended = revisions.ended.map_or(first, |ended| ended);
+                let ended = revisions.ended.unwrap_or(first);
                 let message = format!("token {seen} was read as the holder after it ended");
                 ([view.line, ended.1], format!("{message} at {}", ended.0))
             }

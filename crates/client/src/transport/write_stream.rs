@@ -1,7 +1,6 @@
 //! One WriteStream RPC to a store, shared by the writes of all leases.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
@@ -25,7 +24,7 @@ pub(crate) struct WriteStream {
     /// Unbounded, because each writer waits for its responses, and retires an unresponsive stream.
     outgoing: mpsc::UnboundedSender<pb::WriteStreamRequest>,
     state: Arc<Mutex<State>>,
-    _keeps_open: oneshot::Sender<Infallible>,
+    _keeps_open: oneshot::Sender<!>,
 }
 
 #[derive(Debug, Default)]

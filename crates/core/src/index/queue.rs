@@ -114,14 +114,14 @@ impl Queue {
 }
 
 /// A list of zeros and ones with prefix sums. Element `i` of the vector is the sum of the last
-/// `lowest_bit(i + 1)` items of the list up to item `i`.
+/// `(i + 1).isolate_lowest_one()` items of the list up to item `i`.
 #[derive(Clone, Debug, Default)]
 struct FenwickTree(Vec<u32>);
 
 impl FenwickTree {
     fn push(&mut self, item: bool) {
         let end = self.0.len() + 1;
-        let before = self.prefix_sum(end - 1) - self.prefix_sum(end - lowest_bit(end));
+        let before = self.prefix_sum(end - 1) - self.prefix_sum(end - end.isolate_lowest_one());
         self.0.push(before + u32::from(item));
     }
 
@@ -129,7 +129,7 @@ impl FenwickTree {
         let mut end = index + 1;
         while end <= self.0.len() {
             self.0[end - 1] = self.0[end - 1].wrapping_add_signed(difference);
-            end += lowest_bit(end);
+            end += end.isolate_lowest_one();
         }
     }
 
@@ -138,7 +138,7 @@ impl FenwickTree {
         let mut sum = 0;
         while end > 0 {
             sum += self.0[end - 1];
-            end -= lowest_bit(end);
+            end -= end.isolate_lowest_one();
         }
         sum
     }
@@ -154,10 +154,6 @@ impl FenwickTree {
         }
         end
     }
-}
-
-fn lowest_bit(number: usize) -> usize {
-    number & number.wrapping_neg()
 }
 
 #[cfg(test)]

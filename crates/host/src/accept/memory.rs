@@ -91,7 +91,7 @@ impl MemoryAccount {
     /// Changes the byte count and returns the old one. `None` if the account is closed.
     fn update(&self, change: impl Fn(usize) -> usize) -> Option<usize> {
         let unless_closed = |now| (now != CLOSED).then(|| change(now));
-        self.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, unless_closed).ok()
+        self.bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, unless_closed).ok()
     }
 
     fn subtract_shared(&self, bytes: usize) {

@@ -1,6 +1,5 @@
 //! Routes calls to services.
 
-use std::convert::Infallible;
 use std::fmt;
 use std::future::ready;
 use std::sync::Arc;
@@ -15,7 +14,7 @@ use tonic::codegen::{Service, StdError};
 use tonic::server::NamedService;
 
 /// The response to a call.
-pub type Answer = BoxFuture<'static, Result<Response<Body>, Infallible>>;
+pub type Answer = BoxFuture<'static, Result<Response<Body>, !>>;
 type Handler = Arc<dyn Fn(Request<Body>) -> Answer + Send + Sync>;
 
 /// The generated gRPC services of a port, by name. tonic's own router takes 10% of a unary call's
@@ -28,7 +27,7 @@ impl Routes {
     #[must_use]
     pub fn add_service<S, B>(mut self, service: S) -> Self
     where
-        S: Service<Request<Body>, Response = Response<B>, Error = Infallible, Future: Send>,
+        S: Service<Request<Body>, Response = Response<B>, Error = !, Future: Send>,
         S: NamedService + Clone + Send + Sync + 'static,
         B: http_body::Body<Data = Bytes, Error: Into<StdError>> + Send + 'static,
     {
@@ -60,10 +59,10 @@ impl Routes {
 /// Serves in-process calls.
 impl Service<Request<Body>> for Routes {
     type Response = Response<Body>;
-    type Error = Infallible;
+    type Error = !;
     type Future = Answer;
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), !>> {
         Poll::Ready(Ok(()))
     }
 

@@ -1,6 +1,5 @@
 //! Serves a gRPC port: a node's client port or peer port, or the port of a store.
 
-use std::convert::Infallible;
 use std::fmt;
 use std::future::ready;
 use std::io;
@@ -330,7 +329,7 @@ impl CallHandler {
     fn answer(
         &self,
         request: Request<hyper::body::Incoming>,
-    ) -> impl Future<Output = Result<Response<ResponseBody>, Infallible>> + use<> {
+    ) -> impl Future<Output = Result<Response<ResponseBody>, !>> + use<> {
         // Registered before any check, because refused calls are charged to the connection too.
         let call = OpenCall::new(&self.info.slot);
         let gateway = self.gateway.as_ref().filter(|_| !is_grpc(&request));

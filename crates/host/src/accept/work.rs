@@ -157,7 +157,7 @@ impl FreeItems {
         let now = self.since.elapsed().as_millis() as u64;
         let cost = (items * 1_000 / BURST_ITEMS.value) as u64;
         let pay = |at: u64| Some(at.max(now) + cost).filter(|at| *at <= now + 3_000);
-        self.paid_at.fetch_update(Ordering::Relaxed, Ordering::Relaxed, pay).is_ok()
+        self.paid_at.try_update(Ordering::Relaxed, Ordering::Relaxed, pay).is_ok()
     }
 }
 

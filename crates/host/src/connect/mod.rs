@@ -8,7 +8,6 @@ mod error;
 mod json;
 mod method;
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -172,7 +171,7 @@ impl Connect {
             ));
         }
         let frames = self.clone().stream(call, info, messages).map(Frame::data);
-        let body = StreamBody::new(frames.map(Ok::<_, Infallible>));
+        let body = StreamBody::new(frames.map(Ok::<_, !>));
         Ok(response(call.content_type(), Body::new(body)))
     }
 

@@ -128,7 +128,7 @@ impl Connector for TcpConnector {
 }
 
 fn connect(endpoint: Endpoint, tls: Option<TlsClient>) -> Connecting {
-    // A separate function, because inside the async block Rust 1.90 cannot prove that tonic's
+    // A separate function, because inside the async block the compiler cannot prove that tonic's
     // future is `Send`.
     fn boxed(
         endpoint: &Endpoint,

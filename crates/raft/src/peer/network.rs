@@ -254,6 +254,7 @@ impl<RT: AsyncRuntime> Network<RT> {
         stream::iter((0..whole.max(1)).step_by(size).map(chunk).map(Ok)).boxed()
     }
 
+    #[expect(clippy::result_large_err, reason = "openraft requires this error type")]
     async fn send_snapshot(
         &self,
         vote: Vote,

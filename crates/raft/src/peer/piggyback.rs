@@ -76,7 +76,6 @@ impl<RT: AsyncRuntime> Piggyback<RT> {
 mod tests {
     use leasehold_sim_runtime::SimRuntime;
     use leasehold_types::NodeId;
-    use openraft::Instant as _;
 
     use super::*;
     use crate::library::types::{Entry, Leadership, Payload, Vote};

@@ -1,6 +1,5 @@
 //! An attacker listens at a member's address, or replays a member's messages.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use futures_util::{FutureExt, StreamExt, future, stream};
@@ -67,7 +66,7 @@ where
             let mut status = Status::permission_denied("");
             let greeting = MetadataValue::from_bytes(&seal(&greeting));
             status.metadata_mut().insert_bin("leasehold-greeting-bin", greeting);
-            Ok::<_, Infallible>(status.into_http::<tonic::body::Body>())
+            Ok::<_, !>(status.into_http::<tonic::body::Body>())
         })
     });
     let server = http2::Builder::new(TokioExecutor::new());

@@ -1,7 +1,6 @@
 //! Membership changes.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use crate::any_runtime::SimCluster;
@@ -55,7 +54,7 @@ async fn renewed(node: &Node, token: FencingToken) {
 }
 
 /// Renews a lease forever.
-async fn keep_renewing(node: Node, token: FencingToken) -> Infallible {
+async fn keep_renewing(node: Node, token: FencingToken) -> ! {
     loop {
         renewed(&node, token).await;
         tokio::time::sleep(Duration::from_millis(20)).await;

@@ -88,7 +88,6 @@ pub(super) fn check<E>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::convert::Infallible;
 
     use leasehold_types::VALUE_BYTES_MAX;
 
@@ -97,7 +96,7 @@ mod tests {
 
     /// The store has `a` at version 10 with 4 bytes, and `full` at version 20 with the longest
     /// value allowed.
-    fn stored(key: &str) -> Result<Option<ValueStat>, Infallible> {
+    fn stored(key: &str) -> Result<Option<ValueStat>, !> {
         Ok(match key {
             "a" => Some(ValueStat { version: 10, bytes: 4 }),
             "full" => Some(ValueStat { version: 20, bytes: VALUE_BYTES_MAX as u64 }),
@@ -176,7 +175,7 @@ mod tests {
     #[test]
     fn the_total_value_size_of_a_write_is_limited() {
         let full = VALUE_BYTES_MAX as u64;
-        let long = |_: &str| Ok::<_, Infallible>(Some(ValueStat { version: 1, bytes: full }));
+        let long = |_: &str| Ok::<_, !>(Some(ValueStat { version: 1, bytes: full }));
         let keys: Vec<String> = (0..17).map(|number| number.to_string()).collect();
         let mut mutations: Vec<_> = keys.iter().map(|key| append(key, 0)).collect();
         let refused = DataRefusal::ValueTooLarge {

@@ -5,7 +5,6 @@
 //! client keeps open as long as it waits. So the server notices a client that cancels the call or
 //! dies, as it does with HTTP/2.
 
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -237,7 +236,7 @@ fn wait_for_blocking_work() {
 /// Answers a call with a production service, until the response is complete or the client is gone.
 pub(crate) async fn answer<S>(mut service: S, call: Call, connection: u64, bug: Option<BugInjector>)
 where
-    S: Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible>,
+    S: Service<http::Request<Body>, Response = http::Response<Body>, Error = !>,
 {
     let Call { from, head, body: parts, mut response, mut client_waits, interceptor } = call;
     if let Some(bug) = &bug {

@@ -98,11 +98,11 @@ impl TraceHasher {
 
     fn bytes(&mut self, bytes: &[u8]) {
         self.mix(bytes.len() as u64);
-        let mut words = bytes.chunks_exact(8);
-        for word in &mut words {
-            self.mix(u64::from_le_bytes(word.try_into().expect("a chunk of eight bytes")));
+        let (words, rest) = bytes.as_chunks();
+        for word in words {
+            self.mix(u64::from_le_bytes(*word));
         }
-        words.remainder().iter().for_each(|byte| self.mix(u64::from(*byte)));
+        rest.iter().for_each(|byte| self.mix(u64::from(*byte)));
     }
 
     fn text(&mut self, kind: u64, text: &str) {

@@ -182,7 +182,7 @@ fn start_client(config: BenchConfig, id: u64, network: &Network, shared: &Shared
 
 async fn acquire_and_release(client: u64, leases: Client, start: Duration, shared: SharedSamples) {
     process::sleep_until(CONNECT).await;
-    for round in 1_u64.. {
+    for round in 1..=u64::MAX {
         let began = true_time();
         let resource = format!("pair/{client}/{}", round % RESOURCES);
         let acquire = leases.acquire(&resource).ttl(Duration::from_secs(10));

@@ -59,7 +59,7 @@ impl Journal {
     pub(super) fn begin(&self) -> u64 {
         let now = self.env.now_ns();
         let after = |last: u64| Some(now.max(last + 1));
-        let last = self.last_ns.fetch_update(Ordering::Relaxed, Ordering::Relaxed, after);
+        let last = self.last_ns.try_update(Ordering::Relaxed, Ordering::Relaxed, after);
         now.max(last.unwrap_or_else(|last| last) + 1)
     }
 

@@ -55,7 +55,7 @@ impl Claim {
 
     pub(super) fn release(&mut self, token: FencingToken, then: AfterEnd, step: &Step<'_>) {
         // Shared leases have a common token, so the token does not identify this one.
-        let token = Some(token).filter(|_| self.acquire.terms.kind != LeaseKind::Shared);
+        let token = (self.acquire.terms.kind != LeaseKind::Shared).then_some(token);
         self.end(token, then, step);
     }
 

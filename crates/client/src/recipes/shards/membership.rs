@@ -1,6 +1,5 @@
 //! Holds the worker's own lease, and reports the other workers to the balancer.
 
-use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -39,7 +38,7 @@ impl Drop for WorkerLease {
 
 impl Membership<'_> {
     /// Joins the group, and joins again after each loss or error.
-    pub(super) async fn run(&self) -> Result<Infallible, Error> {
+    pub(super) async fn run(&self) -> Result<!, Error> {
         loop {
             if let Err(error) = self.serve().await {
                 self.send(Event::Detached);
@@ -80,11 +79,7 @@ impl Membership<'_> {
     }
 
     /// Keeps the note of the worker's lease up to date.
-    async fn announce(
-        &self,
-        lease: &LeaseGuard,
-        mut note: WorkerNote,
-    ) -> Result<Infallible, Error> {
+    async fn announce(&self, lease: &LeaseGuard, mut note: WorkerNote) -> Result<!, Error> {
         let mut notes = self.notes.clone();
         loop {
             note = *notes.wait_for(|new| *new != note).await.map_err(|_| Error::Closed)?;
@@ -133,7 +128,7 @@ impl Membership<'_> {
     }
 
     /// Lists and watches the group. While only the watch fails, the worker polls.
-    async fn track_group(&self, lease: &LeaseGuard) -> Result<Infallible, Error> {
+    async fn track_group(&self, lease: &LeaseGuard) -> Result<!, Error> {
         let options = self.options;
         let mut listing = self.check_count(Some(lease.token())).await?;
         options.has_joined.store(true, Ordering::Relaxed);

@@ -1,7 +1,6 @@
 //! Feeds the balancer with events, and performs its actions.
 
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -90,7 +89,7 @@ impl<'a> Worker<'a> {
     }
 
     /// Cancel safe.
-    async fn run(&mut self) -> Result<Infallible, Error> {
+    async fn run(&mut self) -> Result<!, Error> {
         loop {
             self.collect_events().await?;
             self.step();
