@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use parking_lot::{Condvar, Mutex};
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 
 use super::random::Random;
 
@@ -132,24 +132,24 @@ fn position(number: u64) -> usize {
 }
 
 impl StorageBackend for Backend {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(self.0.0.lock().live.len() as u64)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let mut disk = self.0.0.lock();
         disk.traffic += out.len();
         let offset = position(offset);
         let bytes = disk.live.get(offset..offset + out.len());
-        out.copy_from_slice(bytes.ok_or(io::ErrorKind::UnexpectedEof)?);
+        out.copy_from_slice(bytes.ok_or(io::Error::from(io::ErrorKind::UnexpectedEof))?);
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.0.0.lock().change(UnsyncedChange::SetLen(position(len)))
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
+        Ok(self.0.0.lock().change(UnsyncedChange::SetLen(position(len)))?)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         let mut disk = self.0.0.lock();
         while disk.is_held {
             disk.has_held_sync = true;
@@ -159,7 +159,7 @@ impl StorageBackend for Backend {
         disk.syncs += 1;
         if disk.fails_at.is_some_and(|at| disk.syncs >= at) {
             disk.is_dead = true;
-            return Err(io::Error::other("the power is cut"));
+            return Err(io::Error::other("the power is cut").into());
         }
         for change in std::mem::take(&mut disk.unsynced) {
             change.apply(&mut disk.durable);
@@ -167,9 +167,9 @@ impl StorageBackend for Backend {
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.0.0.lock().traffic += data.len();
         let change = UnsyncedChange::Write { offset: position(offset), bytes: data.to_vec() };
-        self.0.0.lock().change(change)
+        Ok(self.0.0.lock().change(change)?)
     }
 }

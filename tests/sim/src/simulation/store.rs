@@ -13,7 +13,7 @@ use leasehold_raft::AsyncRuntime;
 use leasehold_store::{Config, Execution, Store, store_service};
 use leasehold_types::{ClusterId, FencingToken, Source, with_causes};
 use parking_lot::{Mutex, MutexGuard};
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 
 use super::calls::{self, Call};
 use super::event::{EventSender, SimEvent, StoreSummary};
@@ -230,18 +230,18 @@ fn position(number: u64) -> usize {
 }
 
 impl StorageBackend for FileHandle {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(self.disk()?.bytes.len() as u64)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let (disk, offset) = (self.disk()?, position(offset));
         let bytes = disk.bytes.get(offset..offset + out.len());
-        out.copy_from_slice(bytes.ok_or(io::ErrorKind::UnexpectedEof)?);
+        out.copy_from_slice(bytes.ok_or(io::Error::from(io::ErrorKind::UnexpectedEof))?);
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         let (mut disk, len) = (self.change()?, position(len));
         let old = disk.bytes.len();
         let tail = disk.bytes.get(len..).unwrap_or_default().to_vec();
@@ -250,7 +250,7 @@ impl StorageBackend for FileHandle {
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         let mut disk = self.change()?;
         if !disk.lies {
             disk.undo.clear();
@@ -258,10 +258,14 @@ impl StorageBackend for FileHandle {
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         let (mut disk, offset) = (self.change()?, position(offset));
         let range = offset..offset + data.len();
-        let old = disk.bytes.get(range.clone()).ok_or(io::ErrorKind::UnexpectedEof)?.to_vec();
+        let old = disk
+            .bytes
+            .get(range.clone())
+            .ok_or(io::Error::from(io::ErrorKind::UnexpectedEof))?
+            .to_vec();
         disk.undo.push(UndoRecord::Write { offset, old });
         disk.bytes[range].copy_from_slice(data);
         Ok(())

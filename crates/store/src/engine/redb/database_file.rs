@@ -54,7 +54,7 @@ impl DatabaseFile {
             return Err(io::Error::new(ErrorKind::InvalidData, "the file is too short").into());
         }
         let location = Some(Location::of(&file, path)?);
-        Ok(Self { location, ..Self::on(FileBackend::new(file)?, reserve)? })
+        Ok(Self { location, ..Self::on(FileBackend::new(file), reserve)? })
     }
 
     /// Wraps a redb backend. If the backend is empty, initializes the write-ahead log.
@@ -83,32 +83,32 @@ impl DatabaseFile {
 }
 
 impl StorageBackend for DatabaseFile {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(self.file.len()?.saturating_sub(self.start))
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.file.read(self.start + offset, out)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.reserve.write(|| self.file.set_len(self.start + len))
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
+        Ok(self.reserve.write(|| Ok(self.file.set_len(self.start + len)?))?)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.check()?;
         self.file.sync_data().inspect_err(|_| self.has_failed.store(true, Ordering::Relaxed))
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.check()?;
         if IS_READING.get() {
             return self.file.write(self.start + offset, data);
         }
-        self.reserve.write(|| self.file.write(self.start + offset, data))
+        Ok(self.reserve.write(|| Ok(self.file.write(self.start + offset, data)?))?)
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         self.file.close()
     }
 

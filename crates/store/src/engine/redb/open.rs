@@ -10,7 +10,7 @@ use leasehold_fence::Floor;
 use leasehold_types::ClusterId;
 use parking_lot::RwLock;
 use redb::backends::FileBackend;
-use redb::{Database, ReadableDatabase};
+use redb::{Database, DatabaseError, ReadableDatabase};
 use tracing::warn;
 
 use super::backups::Backups;
@@ -97,8 +97,9 @@ fn lock_directory(dir: &Path) -> Result<(CommitMarker, LastCommit), OpenError> {
 fn create_database(dir: &Path) -> Result<(), OpenError> {
     let unfinished = directory::unfinished(dir);
     let file = directory::discard_unfinished(dir).and_then(|()| open_private(&unfinished));
-    let database = FileBackend::new(file.map_err(OpenError::directory(dir))?)
-        .and_then(|file| Ok(DatabaseFile::on(file, Arc::default())?))
+    let file = FileBackend::new(file.map_err(OpenError::directory(dir))?);
+    let database = DatabaseFile::on(file, Arc::default())
+        .map_err(DatabaseError::from)
         .and_then(|file| builder(false).create_with_backend(file))
         .map_err(OpenError::database(&unfinished))?;
     database.close().map_err(OpenError::database(&unfinished))?;

@@ -28,7 +28,7 @@ pub(super) fn prune(
     }
     let start = if after.as_str() < prefix { Included(prefix) } else { Excluded(after.as_str()) };
     let (mut examined, mut deleted) = (Vec::new(), Vec::new());
-    for row in group.base.marks.range::<&str>((start, Excluded(&*end)))?.take(Prune::MARKS_MAX) {
+    for row in group.base.marks.range((start, Excluded(&*end)))?.take(Prune::MARKS_MAX) {
         let row = row?;
         let (resource, (token, _, revision, creator, _)) = (row.0.value(), row.1.value());
         // Checks `group.records` too, because the tables do not yet contain this transaction's

@@ -5,7 +5,10 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 use leasehold_api::BACKUP_ENTRIES_MAX;
 use leasehold_fence::Mark;
 use leasehold_types::{PAGE_BYTES_MAX, StoreRefusal, VALUE_BYTES_MAX};
-use redb::{Database, ReadOnlyTable, ReadTransaction, ReadableDatabase, ReadableTableMetadata};
+use redb::{
+    Database, ReadOnlyTable, ReadTransaction, ReadableDatabase, ReadableTable,
+    ReadableTableMetadata,
+};
 
 use super::tables::{
     FLOORS, MARKS, MarkRow, NAMES, NUMBERS, PIECES, VALUES, ValueKey, ValueRow, number,
@@ -55,7 +58,7 @@ impl Snapshot {
         after: &str,
         floor: u64,
     ) -> Result<Option<String>, StorageFault> {
-        for row in self.marks.range::<&str>((Excluded(after), Unbounded))? {
+        for row in self.marks.range((Excluded(after), Unbounded))? {
             let (resource, mark) = row?;
             if mark.value().0 < floor
                 && rows_of(&self.values, resource.value())?.next().transpose()?.is_none()
@@ -69,7 +72,7 @@ impl Snapshot {
     /// See [`Engine::pruned_prefixes`](crate::engine::Engine::pruned_prefixes).
     pub(super) fn pruned_prefixes(&self, floor: u64) -> Result<Vec<String>, StorageFault> {
         let mut prefixes = Vec::new();
-        for row in self.txn.open_table(FLOORS)?.range::<&str>(..)? {
+        for row in self.txn.open_table(FLOORS)?.range(..)? {
             let (prefix, found) = row?;
             prefixes.extend((found.value() <= floor).then(|| prefix.value().to_owned()));
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use leasehold_disk::Location;
 use leasehold_types::with_causes;
 use parking_lot::RwLock;
-use redb::{CompactionError, Database, Durability, WriteTransaction};
+use redb::{CompactionError, CompactionMode, Database, Durability, WriteTransaction};
 use tracing::{info, warn};
 
 use super::backups::Backups;
@@ -87,7 +87,7 @@ impl Storage {
         checkpoint(database.begin_write()?)?;
         self.wal.clear();
         info!("the disk is full: compacting the database, while requests wait");
-        match database.compact() {
+        match database.compact(CompactionMode::Balanced) {
             Err(CompactionError::TransactionInProgress) => return Ok(()),
             compacted => compacted?,
         };

@@ -179,9 +179,7 @@ pub(super) fn read_prefix_floor(
     name: &str,
 ) -> Result<Floor, StorageFault> {
     let (mut floor, mut end) = (0, Included(name));
-    while let Some((prefix, found)) =
-        floors.range::<&str>((Unbounded, end))?.next_back().transpose()?
-    {
+    while let Some((prefix, found)) = floors.range((Unbounded, end))?.next_back().transpose()? {
         let common = prefix.value().chars().zip(name.chars()).take_while(|(a, b)| a == b);
         let common = &name[..common.map(|(it, _)| it.len_utf8()).sum()];
         end = Included(common);

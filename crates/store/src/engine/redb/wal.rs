@@ -52,7 +52,7 @@ impl Wal {
     /// The rows of all commits after the one with the number `checkpoint`, in order.
     pub(super) fn read(&self, checkpoint: u64) -> Result<Vec<Vec<u8>>, StorageFault> {
         let mut log = vec![0; WAL_BYTES];
-        self.file.read(0, &mut log).map_err(StorageError::Io)?;
+        self.file.read(0, &mut log).map_err(StorageError::from)?;
         let records = (0..WAL_BYTES).step_by(BLOCK_BYTES).filter_map(|at| self.decode(&log[at..]));
         let commits = BTreeMap::from_iter(records);
         let last = commits.last_key_value().map_or(0, |(commit, _)| *commit);
@@ -88,7 +88,7 @@ impl Wal {
         record[..4].copy_from_slice(&checksum.to_le_bytes());
         record.resize(record.len().next_multiple_of(BLOCK_BYTES), 0);
         let written = self.file.write(self.end as u64, &record);
-        written.and_then(|()| self.file.sync_data()).map_err(StorageError::Io)?;
+        written.and_then(|()| self.file.sync_data()).map_err(StorageError::from)?;
         self.end += record.len();
         Ok(())
     }
