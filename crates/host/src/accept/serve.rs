@@ -431,7 +431,8 @@ mod tests {
     #[test]
     fn the_grpc_timeout_header_is_parsed_in_every_unit_and_ignored_if_malformed() {
         let read = |text: &str| {
-            let header = ("grpc-timeout".parse().expect("a name"), text.parse().expect("a value"));
+            let value = text.as_bytes().try_into().expect("a value");
+            let header = ("grpc-timeout".parse().expect("a name"), value);
             parse_grpc_timeout(&HeaderMap::from_iter([header]))
         };
         for text in ["2H", "120M", "7200S", "7200000m"] {
