@@ -58,6 +58,19 @@ impl Socket {
             _ => Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into())),
         }
     }
+
+    /// Flushes or closes with `poll`. Before the end of the handshake, nothing has been written. So
+    /// this does not wait for it, which would keep a client that has timed out connected for ever.
+    fn poll_finish(
+        &mut self,
+        context: &mut Context<'_>,
+        poll: impl FnOnce(Pin<&mut Box<dyn ByteStream>>, &mut Context<'_>) -> Poll<io::Result<()>>,
+    ) -> Poll<io::Result<()>> {
+        match self {
+            Self::Handshake(_) => Poll::Ready(Ok(())),
+            _ => self.poll_with(context, poll),
+        }
+    }
 }
 
 pub(crate) struct Connection {
@@ -95,6 +108,12 @@ struct Input {
 }
 
 impl Input {
+    /// The start of an incomplete [`PREFACE`]. It is passed on only with the bytes that decide the
+    /// protocol, because hyper would refuse it as a bad HTTP/1.1 request.
+    fn withheld(&self) -> &'static [u8] {
+        if self.preface.is_empty() { &[] } else { &PREFACE[..PREFACE.len() - self.preface.len()] }
+    }
+
     fn count(&mut self, data: &[u8], factor: usize, slot: &Arc<ConnectionSlot>) {
         let (expected, rest) = self.preface.split_at(self.preface.len().min(data.len()));
         self.preface = rest;
@@ -247,15 +266,23 @@ impl AsyncRead for Connection {
         let ahead =
             if slot.scheduler.is_bursting() { BURST_READ_BYTES } else { factor * READ_BYTES };
         let room = input.frames.as_ref().map_or(HTTP1_READ_BYTES, |frames| frames.missing + ahead);
-        let room = buffer.remaining().min(room);
-        let mut part = ReadBuf::new(buffer.initialize_unfilled_to(room));
+        let withheld = input.withheld();
+        let room = buffer.initialize_unfilled_to(buffer.remaining().min(withheld.len() + room));
+        let (start, room) = room.split_at_mut(withheld.len());
+        start.copy_from_slice(withheld);
+        let mut part = ReadBuf::new(room);
         let read = socket.poll_with(context, |it, cx| it.poll_read(cx, &mut part));
         match read {
             Poll::Ready(_) => {
                 input.count(part.filled(), factor, slot);
                 let bytes = part.filled().len();
-                buffer.advance(bytes);
                 self.on_read(bytes);
+                if bytes > 0 {
+                    if !self.input.preface.is_empty() {
+                        return self.poll_read(context, buffer);
+                    }
+                    buffer.advance(withheld.len() + bytes);
+                }
             }
             Poll::Pending => {
                 input.without_pause = 0;
@@ -303,13 +330,13 @@ impl AsyncWrite for Connection {
         if self.input.frames.is_none() {
             self.check_slot(context)?;
         }
-        self.socket.poll_with(context, |it, cx| it.poll_flush(cx))
+        self.socket.poll_finish(context, |it, cx| it.poll_flush(cx))
     }
 
     /// Discards the rest of an unread request, for at most the header timeout. Closing immediately
     /// would reset the connection, and a client that still sends would never see its response.
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(self.socket.poll_with(context, |it, cx| it.poll_shutdown(cx)))?;
+        ready!(self.socket.poll_finish(context, |it, cx| it.poll_shutdown(cx)))?;
         while self.slot.progress.has_unread_body.load(Ordering::Relaxed) {
             self.head.has_begun = true;
             self.head.check(context)?;
@@ -357,8 +384,38 @@ mod tests {
     async fn a_client_that_does_not_finish_the_http2_preface_is_disconnected() {
         let (mut client, mut connection) = connection(false);
         client.write_all(&PREFACE[..23]).await.expect("sent");
-        assert_eq!(read(&mut connection).await.expect("half a preface"), 23);
         assert_eq!(read(&mut connection).await.expect_err("late").kind(), io::ErrorKind::TimedOut);
+    }
+
+    #[tokio::test]
+    async fn first_bytes_that_arrive_in_two_parts_are_read_together() {
+        for (sent, splits) in [(PREFACE, 1..24), (b"POST / HTTP/1.1", 1..2)] {
+            for split in splits {
+                let (mut client, mut connection) = connection(false);
+                let mut received = [0; 100];
+                client.write_all(&sent[..split]).await.expect("sent");
+                assert!(unconstrained(connection.read(&mut received)).now_or_never().is_none());
+                client.write_all(&sent[split..]).await.expect("sent");
+                let bytes = connection.read(&mut received).await.expect("read");
+                assert_eq!(&received[..bytes], sent);
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_client_that_leaves_within_the_preface_ends_the_input() {
+        let (mut client, mut connection) = connection(false);
+        client.write_all(&PREFACE[..12]).await.expect("sent");
+        drop(client);
+        assert_eq!(read(&mut connection).await.expect("the end"), 0);
+    }
+
+    #[tokio::test]
+    async fn flushing_and_closing_do_not_wait_for_an_unfinished_handshake() {
+        let socket = Socket::Handshake(std::future::pending().boxed());
+        let mut connection = Connection::new(socket, SlotTable::new(2).take(source(1, 1)), false);
+        connection.flush().now_or_never().expect("at once").expect("flushed");
+        connection.shutdown().now_or_never().expect("at once").expect("closed");
     }
 
     #[tokio::test(start_paused = true)]
