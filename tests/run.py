@@ -198,10 +198,10 @@ def timed_suites(seed):
     """The suites that check timeouts. They run one at a time."""
 
     def conformance(name, driver, build, tools="", options=""):
-        minimums = {"scenarios": 71 if "--without-shards" in options else 86, "leases": 11_000, "rival_attempts": 200}
+        minimums = {"scenarios": 72 if "--without-shards" in options else 87, "input_rows": 100, "leases": 11_000, "rival_attempts": 200}
         minimums |= {"sequences": 3, "faults": 20, "losses": 15, "refusals": 10}
         command = f"tests/conformance/run.py {options} JSON -- {driver}"
-        return Suite(f"conformance-{name}", command, None, minimums, gate=True, tools=tools, needs=(build,))
+        return Suite(f"conformance-{name}", command, None, minimums, gate=True, tools=f"{tools} openssl", needs=(build,))
 
     # `grep` fails unless both filters match a test.
     sequences = "cargo test --locked --workspace --test all -- procedures:: elections:: | tee -a /dev/stderr | grep -c 'ok. [1-9]' | grep -x 2"
@@ -211,6 +211,14 @@ def timed_suites(seed):
     )
     six_drivers = ["target/debug/examples/conformance-driver", "target/go-driver", f"{drivers}/blocking.py", f"{drivers}/asynchronous.py", java, node]
     return [
+        Suite(
+            "conformance-cli",
+            'tests/conformance/run.py --only 87 JSON -- tests/conformance/drivers/cli "$LEASEHOLD_BINARY"',
+            None,
+            {"input_rows": 100},
+            gate=True,
+            tools="openssl",
+        ),
         conformance("rust", "target/debug/examples/conformance-driver", RUST_DRIVER),
         conformance("go", "target/go-driver", GO_DRIVER, "go"),
         conformance("python", f"{drivers}/blocking.py", WHEEL),

@@ -55,6 +55,11 @@ TIMING = '[timing]\nheartbeat = "150ms"\nelection_min = "500ms"\nelection_max = 
 _ports = threading.Lock()
 
 
+def free_port():
+    with _ports:
+        return testkit.free_port()
+
+
 def wait_for(condition, description, timeout=WAIT_TIMEOUT):
     return testkit.wait_for(condition, description, timeout=timeout, pause=0.1)
 

@@ -20,6 +20,7 @@ from pathlib import Path
 
 import call_scenarios  # noqa: F401, because it adds to SCENARIOS
 import identity_scenarios  # noqa: F401, because it adds to SCENARIOS
+import input_scenarios  # noqa: F401, because it adds to SCENARIOS
 import report_scenarios  # noqa: F401, because it adds to SCENARIOS
 import runtime_scenarios  # noqa: F401, because it adds to SCENARIOS
 import shard_scenarios
@@ -60,7 +61,7 @@ def run_and_check(scenario, testbed, figures):
     for group in testbed.groups:
         problems += failures_of(group.verify)
     if not problems:
-        has_oracle = testbed.rival.attempts or testbed.groups
+        has_oracle = testbed.rival.attempts or testbed.groups or figures["input_rows"]
         problems = failures_of(testbed.end_drivers) if has_oracle else ["the rival has never tried to take a lease"]
     if problems:
         processes = [it.process for it in testbed.drivers + testbed.cluster.nodes]
@@ -73,7 +74,7 @@ def run(scenario, directory, options, places):
     with places, ExitStack() as stack:
         with _starts:
             home = directory / str(scenario.number).replace(" ", "-")
-            testbed = Testbed(stack, home, options.leasehold, options.driver, options.has_shards, **scenario.cluster)
+            testbed = Testbed(stack, home, options.leasehold, options.driver, options.has_shards, options.rows, **scenario.cluster)
         began, figures = time.monotonic(), Counter()
         problems = run_and_check(scenario, testbed, figures)
     name = scenario.run.__name__.replace("_", " ")
@@ -106,6 +107,7 @@ def parse_options():
     parser.add_argument(
         "--seeds", type=seeds, default=[], metavar="N,A..B", help="run only the generated sequences with these seeds, or the `fixed` ones"
     )
+    parser.add_argument("--rows", default="", metavar="REGEX", help="in scenario 87, run only the rows of inputs.py with such a name")
     parser.add_argument("--without-shards", dest="has_shards", action="store_false", help="for a library that has no shards")
     parser.add_argument("--jobs", type=int, default=len(SCENARIOS) + len(SEEDS), metavar="N", help="run only this many scenarios at a time")
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the figures to this file")

@@ -80,10 +80,14 @@ class Rival:
 
 
 class Testbed:
-    """The processes of one scenario. They end with `stack`. `has_shards` says whether the library supports shards."""
+    """The processes of one scenario. They end with `stack`. `has_shards` says whether the library supports shards.
 
-    def __init__(self, stack, directory, binary, command, has_shards=True, **cluster):
+    `rows` is a regular expression that selects rows of the table in inputs.py.
+    """
+
+    def __init__(self, stack, directory, binary, command, has_shards=True, rows="", **cluster):
         directory.mkdir()
+        self.rows = rows
         self.stack, self.directory, self.binary, self.command, self.has_shards = stack, directory, binary, command, has_shards
         self.cluster, self.drivers, self.leases = self.start_cluster("cluster", **cluster), [], []
         self.rival, self.groups, self.driver_numbers = Rival(self.cluster, self.leases), [], itertools.count()

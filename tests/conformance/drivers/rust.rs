@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use leasehold_client::{
-    AcquireBuilder, Client, ClientConfig, Error, FencedStore, LeaseGuard, LeaseSet, Shard,
+    AcquireBuilder, Client, ClientConfig, Error, FencedStore, Grant, LeaseGuard, LeaseSet, Shard,
     StoreClient,
 };
 use leasehold_clock::{Clock, MachineClock, Reading};
@@ -94,6 +94,11 @@ impl Driver {
                     "append" => data.append(key, value).await?,
                     _ => data.delete(key).await?,
                 };
+            }
+            "put_inherited" => {
+                let store = self.store.as_ref().expect("LEASEHOLD_STORE is set");
+                let data = store.fenced_by(&Grant::from_env()?)?;
+                data.put(text(&request["key"]), text(&request["value"]).to_owned()).await?;
             }
             "stats" => {
                 let stats = self.client.stats();
@@ -291,7 +296,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         .inspect_err(|error| eprintln!("{error}"))?;
     let store = std::env::var_os("LEASEHOLD_STORE")
         .map(|_| StoreClient::with_config(adapt(ClientConfig::store_from_env()?)))
-        .transpose()?;
+        .transpose()
+        .inspect_err(|error| eprintln!("{error}"))?;
     let driver = Arc::new(Driver { client, clock, store });
     let mut claims = HashMap::<Option<u64>, Arc<Claim>>::new();
     let mut lines = BufReader::new(tokio::io::stdin()).lines();

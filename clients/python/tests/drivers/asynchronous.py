@@ -7,7 +7,7 @@ import sys
 from collections.abc import Coroutine
 from functools import cache, partial
 
-from leasehold_client import AsyncClient, AsyncFencedStore, AsyncLease, AsyncLeaseSet, AsyncShard, AsyncStore, Error, _native
+from leasehold_client import AsyncClient, AsyncFencedStore, AsyncLease, AsyncLeaseSet, AsyncShard, AsyncStore, Error, _native, grant_from_env
 
 from protocol import (
     SETTINGS,
@@ -113,6 +113,8 @@ async def main() -> None:
                 case "write":
                     data = handles.setdefault((of, request["handle"]), open_store().fenced(leases[of].grant()))
                     await data.write(mutation(request))
+                case "put_inherited":
+                    await open_store().fenced(grant_from_env()).put(request["key"], request["value"])
                 case "shards":
                     stops[of] = asyncio.Event()
                     await client.run_shards(work=partial(work, request), stop=stops[of], **shards_options(request))

@@ -11,7 +11,7 @@ from typing import Any
 import gevent
 import gevent.monkey
 from gevent.fileobject import FileObjectPosix
-from leasehold_client import Client, Error, FencedStore, Lease, LeaseSet, Shard, Store, _native
+from leasehold_client import Client, Error, FencedStore, Lease, LeaseSet, Shard, Store, _native, grant_from_env
 
 from protocol import (
     SETTINGS,
@@ -112,6 +112,8 @@ def main() -> None:
                 case "write":
                     data = handles.setdefault((of, request["handle"]), open_store().fenced(leases[of].grant()))
                     data.write(mutation(request))
+                case "put_inherited":
+                    open_store().fenced(grant_from_env()).put(request["key"], request["value"])
                 case "shards":
                     stops[of] = threading.Event()
                     client.run_shards(work=partial(work, request), stop=stops[of], **shards_options(request))
