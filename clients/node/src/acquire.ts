@@ -9,6 +9,7 @@ import { HeldError, LeaseholdError, outcomeUnknown } from "./errors.js";
 import { type AcquireOptions, TTL_DEFAULT } from "./options.js";
 import { Refusal } from "./refusal.js";
 import type { Renewer } from "./renewer.js";
+import { quoteName } from "./text.js";
 import type { Outcome } from "./transport.js";
 import { encodeDuration, isFault, type RenewResponse, renewalFailure, SWITCHED, toError } from "./wire.js";
 
@@ -60,7 +61,9 @@ export class Acquisition {
       }
       // A lease got a stop notice while the client waited for another. Starting over keeps the order.
       if (this.#deadline.timeLeft <= 0) {
-        throw outcomeUnknown(`the leases on ${resources.join(", ")} could not be kept until all were granted`);
+        throw outcomeUnknown(
+          `the leases on ${resources.map(quoteName).join(", ")} could not be kept until all were granted`,
+        );
       }
     }
   }
@@ -112,10 +115,11 @@ export class Acquisition {
     } else if (reason === "ENDED" || reason === "REQUEST_REUSED") {
       // Also after "wait over", because an outage may have kept the claim from its turn. An id counts as reused after a
       // rotation to another principal.
-      if (deadline.isOver) throw outcomeUnknown(`the claim on ${resource} ended before its grant had arrived`);
+      if (deadline.isOver)
+        throw outcomeUnknown(`the claim on ${quoteName(resource)} ended before its grant had arrived`);
       if (this.#waitLeft > 0 && (metadata.why === "expired" || reason === "REQUEST_REUSED")) {
         const news = `a waiter has lost its place in the queue, and queues again: ${error.message}`;
-        this.#context.settings.logger.warn(`${news} resource=${resource}`);
+        this.#context.settings.logger.warn(`${news} resource=${quoteName(resource)}`);
       }
     } else if (reason === "GRACE_PERIOD" && this.#waitLeft > 0) {
       await deadline.sleep(Math.min(this.#waitLeft, 1000));
@@ -134,7 +138,7 @@ export class Acquisition {
     this.#deadline.throwIfAborted();
     if (results && !this.#deadline.isOver) return;
     const cause = leftovers.pending(resource)[0]?.summary().message ?? "its Cancel was confirmed too late";
-    throw outcomeUnknown(`an earlier claim of this client may block ${resource}: ${cause}`);
+    throw outcomeUnknown(`an earlier claim of this client may block ${quoteName(resource)}: ${cause}`);
   }
 
   /** Tries to get a lease with one request id. After a failure, it cancels the claim. */

@@ -9,6 +9,7 @@ import type { Grant } from "./grant.js";
 import { addHeld } from "./held.js";
 import type { AcquireOptions } from "./options.js";
 import { RESOLUTION } from "./suspension.js";
+import { quoteName } from "./text.js";
 import type { Answer } from "./transport.js";
 import { decodeDuration, decodeInteger, type Failure, type WireLease } from "./wire.js";
 
@@ -226,11 +227,11 @@ export class Claim {
 
   /** Hides the request id, because any client that knows it can end the lease. */
   toString(): string {
-    return `${this.fencedAs} with token ${this.token}`;
+    return `${quoteName(this.fencedAs)} with token ${this.token}`;
   }
 
   get #attributes(): string {
-    return `resource=${this.fencedAs} token=${this.token}`;
+    return `resource=${quoteName(this.fencedAs)} token=${this.token}`;
   }
 
   #sendNotice(why: string): void {

@@ -15,6 +15,7 @@ import { list, type ResourceStatus } from "./list.js";
 import { type Holder, observe, toHolder } from "./observe.js";
 import { type AcquireOptions, checkOptions } from "./options.js";
 import { Renewer } from "./renewer.js";
+import { quoteName } from "./text.js";
 import { type Failure, type GetResponse, SWITCHED } from "./wire.js";
 
 const UTF8 = new TextEncoder();
@@ -221,7 +222,9 @@ export class Client implements AsyncDisposable {
     const acquire = new Acquisition(this.#context, this.#renewer, checkOptions(options)).acquireAll(sorted);
     for (const name of options.wait ? sorted.filter(grantOfLock) : []) {
       const problem = "leases are not reentrant, so its acquire waits until that lease ends";
-      this.#context.settings.logger.warn(`this process runs under \`leasehold lock\` for ${name}; ${problem}`);
+      this.#context.settings.logger.warn(
+        `this process runs under \`leasehold lock\` for ${quoteName(name)}; ${problem}`,
+      );
     }
     this.#acquires.add(acquire);
     try {

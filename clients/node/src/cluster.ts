@@ -5,6 +5,7 @@ import { type Endpoint, Name } from "./endpoint.js";
 import { Identity } from "./identity.js";
 import type { Service } from "./service.js";
 import { Survey } from "./survey.js";
+import { splitTrimmed } from "./text.js";
 import { type Attempt, type Request, Transport } from "./transport.js";
 import type { Failure } from "./wire.js";
 
@@ -31,13 +32,13 @@ export class Cluster {
   ) {
     this.transport = new Transport(settings);
     const { setting: key, variable } = service;
-    const addresses = settings[key];
     const allowed = `an array of 1 to 64 "host:port", or ${variable}`;
-    if (!Array.isArray(addresses)) throw badField(key, `of type ${typeof addresses}`, allowed);
+    if (!Array.isArray(settings[key])) throw badField(key, `of type ${typeof settings[key]}`, allowed);
+    const [addresses, field] = [splitTrimmed(settings[key].join(), ","), `an endpoint in ${key} or ${variable}`];
     if (addresses.length < 1 || addresses.length > 64) throw badField(key, `${addresses.length} addresses`, allowed);
-    if (addresses.join().includes("@"))
-      throw badField("an endpoint", "a URL with a user name or password", "host:port");
-    this.names = addresses.map((text) => new Name(`${text}`, !!settings.caFile, () => this.#onLookup()));
+    // This check comes first, because a comma in a password splits its endpoint.
+    if (addresses.join().includes("@")) throw badField(field, "a URL with a user name or password", "host:port");
+    this.names = addresses.map((text) => new Name(field, text, !!settings.caFile, () => this.#onLookup()));
     this.endpoints = this.names.flatMap((name) => name.endpoints);
     this.survey = new Survey(this);
     this.identity = new Identity(this);

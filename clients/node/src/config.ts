@@ -1,6 +1,7 @@
 import { hostname } from "node:os";
 import { inspect } from "node:util";
 import { badField, check, checkDuration, checkKeys, checkText, HOUR } from "./checks.js";
+import { type Environment, trim, variable } from "./text.js";
 
 /** Gets one line for each record. `console`, pino and winston fit. */
 export interface Logger {
@@ -8,11 +9,14 @@ export interface Logger {
   error(line: string): void;
 }
 
-/** The settings of a `Client` or a `Store`. Most defaults come from the variables that the CLI reads. */
+/**
+ * The settings of a `Client` or a `Store`. Most defaults come from the variables that the CLI reads. An empty path is
+ * refused, also in a variable.
+ */
 export interface ClientConfig {
   /**
    * The addresses of 1 to 64 nodes, as "host:port". List all nodes or a TCP load balancer, because the client does not
-   * discover others. Default: `LEASEHOLD_ENDPOINTS`, separated by commas.
+   * discover others. An entry may have several addresses, separated by commas. Default: `LEASEHOLD_ENDPOINTS`.
    */
   endpoints?: readonly string[] | undefined;
   /** The addresses of the stores, which must share one database. Default: `LEASEHOLD_STORE`. */
@@ -42,35 +46,59 @@ export interface ClientConfig {
 
 export type Settings = { [Key in Exclude<keyof ClientConfig, "env">]: NonNullable<ClientConfig[Key]> };
 
+/** The settings that name a file, with their variables. */
+export const FILES = {
+  caFile: "LEASEHOLD_CA",
+  certFile: "LEASEHOLD_CERT",
+  keyFile: "LEASEHOLD_KEY",
+  bearerFile: "LEASEHOLD_BEARER_FILE",
+} as const;
+const KEYS = ["endpoints", "stores", "clusterId", "holder", "timeout", ...Object.keys(FILES), "logger", "env"];
+
 export function withDefaults(config: ClientConfig): Settings {
-  const env = config?.env ?? process.env;
-  const list = (text = "") => (text.trim() ? text.split(",") : []);
-  const defaults: Settings = {
-    endpoints: list(env.LEASEHOLD_ENDPOINTS),
-    stores: list(env.LEASEHOLD_STORE),
-    clusterId: env.LEASEHOLD_CLUSTER_ID?.trim() ?? "",
-    holder: `${hostname()
-      .replace(/[^!-~]/g, "")
-      .slice(0, 60)}/${process.pid}/node`,
-    timeout: 10_000,
-    caFile: env.LEASEHOLD_CA ?? "",
-    certFile: env.LEASEHOLD_CERT ?? "",
-    keyFile: env.LEASEHOLD_KEY ?? "",
-    bearerFile: env.LEASEHOLD_BEARER_FILE ?? "",
-    logger: console,
-  };
-  checkKeys("the config", config, [...Object.keys(defaults), "env"]);
-  const given = Object.entries(config).filter(([, value]) => value !== undefined);
-  const settings: Settings = { ...defaults, ...Object.fromEntries(given) };
-  const { clusterId, logger } = settings;
-  checkText("holder", settings.holder, 0, 256);
-  checkDuration("timeout", settings.timeout, 1, HOUR);
-  check(typeof clusterId === "string" && /^[!-~]{0,256}$/.test(clusterId), "clusterId", clusterId, "a cluster's id");
+  checkKeys("the config", config, KEYS);
+  const env = config.env ?? process.env;
+  const {
+    endpoints = [variable(env, "LEASEHOLD_ENDPOINTS")],
+    stores = [variable(env, "LEASEHOLD_STORE")],
+    clusterId = variable(env, "LEASEHOLD_CLUSTER_ID"),
+    holder = defaultHolder(),
+    timeout = 10_000,
+    logger = console,
+  } = config;
+  checkText("holder", holder, 0, 256);
+  checkDuration("timeout", timeout, 1, HOUR);
+  const isId = typeof clusterId === "string" && /^[!-~]{0,256}$/.test(trim(clusterId));
+  check(isId, "clusterId", clusterId, "the id that `leasehold status` shows, here or in LEASEHOLD_CLUSTER_ID");
   check(!!logger?.warn && !!logger.error, "logger", logger, "an object with the methods warn and error");
-  for (const key of ["caFile", "certFile", "keyFile", "bearerFile"] as const) {
-    if (typeof settings[key] !== "string") throw badField(key, `of type ${typeof settings[key]}`, "the path of a file");
-  }
-  return { ...settings, logger: guarded(logger) };
+  return {
+    endpoints,
+    stores,
+    clusterId: trim(clusterId),
+    holder,
+    timeout,
+    caFile: pathOf("caFile", config, env),
+    certFile: pathOf("certFile", config, env),
+    keyFile: pathOf("keyFile", config, env),
+    bearerFile: pathOf("bearerFile", config, env),
+    logger: guarded(logger),
+  };
+}
+
+function defaultHolder(): string {
+  const host = hostname().replace(/[^!-~]/g, "");
+  return `${host.slice(0, 60)}/${process.pid}/node`;
+}
+
+/** Returns "" if the setting is not given. An empty value is refused, because it must not turn TLS or a credential off. */
+function pathOf(key: keyof typeof FILES, config: ClientConfig, env: Environment): string {
+  const isGiven = config[key] !== undefined;
+  if (!isGiven && env[FILES[key]] === undefined) return "";
+  const path = isGiven ? config[key] : variable(env, FILES[key]);
+  if (typeof path !== "string") throw badField(key, `of type ${typeof path}`, "the path of a file");
+  if (!trim(path))
+    throw badField(isGiven ? key : FILES[key], "empty", "the path of a file; set it, or remove the setting");
+  return path;
 }
 
 const describe = (error: unknown) => (error instanceof Error ? error.message : inspect(error));

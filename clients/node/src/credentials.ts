@@ -2,16 +2,17 @@ import { randomBytes } from "node:crypto";
 import { existsSync, readFileSync } from "node:fs";
 import { readFile } from "node:fs/promises";
 import { dirname } from "node:path";
-import { createSecureContext, type SecureContext } from "node:tls";
+import { createSecureContext, type SecureContext, type SecureContextOptions } from "node:tls";
 import { promisify } from "node:util";
 import { inBackground } from "./background.js";
-import { badField } from "./checks.js";
 import { monotonic } from "./clock.js";
-import type { Settings } from "./config.js";
+import { FILES, type Settings } from "./config.js";
 import { backgroundDeadline } from "./deadline.js";
 import { LeaseholdError } from "./errors.js";
+import { readCertificates, readPrivateKey } from "./pem.js";
+import { trim } from "./text.js";
 
-const VARIABLES = ["LEASEHOLD_CA", "LEASEHOLD_CERT", "LEASEHOLD_KEY", "LEASEHOLD_BEARER_FILE"];
+const VARIABLES = Object.values(FILES);
 /** A usual extension, or short lower-case words. A token in base64 can begin with a slash too. */
 const PATH = /^([^=:\n]*\.(pem|key|crt|toml|txt)|~?([/._-]+[a-z0-9]{1,15})+)$/;
 /** After this time, a job may be queued in libuv's thread pool, behind those of the application. */
@@ -40,7 +41,7 @@ export class Credentials {
       throw invalid(`${VARIABLES[certFile ? 1 : 3]} needs TLS; set LEASEHOLD_CA`);
     const contents = this.#paths.map((path, at) => {
       try {
-        return path && readFileSync(path, "latin1");
+        return path && readFileSync(path, "utf8");
       } catch (error) {
         throw unreadable(VARIABLES[at], path, error as Error);
       }
@@ -74,26 +75,38 @@ export class Credentials {
 
   #loadTls([ca, cert, key]: string[]): void {
     if (!this.#settings.caFile || (this.tls && this.#tlsContents === ca + cert + key)) return;
-    // Node ignores a CA file without a certificate, and an empty certificate.
-    for (const [at, content] of (this.#settings.certFile ? [ca, cert, key] : [ca]).entries()) {
-      const kind = at < 2 ? "CERTIFICATE" : "PRIVATE KEY";
-      if (!content.includes(`${kind}-----`) || !content.includes("-----END")) {
-        throw badField(VARIABLES[at], `${this.#paths[at]}, which has no ${kind}`, "a PEM file");
-      }
-    }
+    const roots = readCertificates(this.#describe(0), ca).map(String);
+    const identity = this.#settings.certFile ? this.#readIdentity(cert, key) : {};
     try {
-      this.tls = createSecureContext({ ca, cert, key });
+      this.tls = createSecureContext({ ca: roots, ...identity });
     } catch (error) {
-      throw invalid(`LEASEHOLD_CERT and LEASEHOLD_KEY are no certificate with its key: ${(error as Error).message}`);
+      throw invalid(`OpenSSL refuses ${this.#describe(1)} with its key: ${(error as Error).message}`);
     }
     this.#tlsContents = ca + cert + key;
   }
 
-  #loadBearer(content: string): void {
-    if (this.#settings.bearerFile && !/^[!-~]+$/.test(content.trim())) {
-      throw invalid(`${this.#settings.bearerFile} has no bearer token; allowed: one word of ASCII`);
+  #readIdentity(cert: string, key: string): SecureContextOptions {
+    const [chain, privateKey] = [readCertificates(this.#describe(1), cert), readPrivateKey(this.#describe(2), key)];
+    // `createSecureContext` accepts a key of another algorithm, and the client would then be anonymous.
+    if (!chain[0].checkPrivateKey(privateKey)) {
+      throw invalid(`${this.#describe(2)} must match the first certificate in ${this.#describe(1)}`);
     }
-    this.bearer = content.trim();
+    return { cert: chain.join(""), key: privateKey.export({ type: "pkcs8", format: "pem" }) };
+  }
+
+  #loadBearer(content: string): void {
+    const token = trim(content);
+    if (this.#settings.bearerFile && !token)
+      throw invalid(`${this.#describe(3)} is empty; write the bearer token into it`);
+    if (/[^ -~]/.test(token)) {
+      throw invalid(`${this.#describe(3)} has no bearer token; allowed: one line of printable ASCII, saved as UTF-8`);
+    }
+    this.bearer = token;
+  }
+
+  /** Shows the path, so it is only for a file that has been read. */
+  #describe(at: number): string {
+    return `${this.#paths[at]} (${VARIABLES[at]})`;
   }
 }
 
@@ -102,9 +115,9 @@ async function readFiles(paths: string[]): Promise<Promise<string>[]> {
   const isQuick = (job: Promise<unknown>) => backgroundDeadline(POOL_PATIENCE).wait(job.then(() => true));
   const contents: Promise<string>[] = [];
   // One file at a time, so that a hung disk takes only one thread.
-  for (const path of paths) contents.push(Promise.allSettled(contents).then(() => path && readFile(path, "latin1")));
+  for (const path of paths) contents.push(Promise.allSettled(contents).then(() => path && readFile(path, "utf8")));
   if ((await isQuick(Promise.allSettled(contents))) || (await isQuick(promisify(randomBytes)(1)))) return contents;
-  return paths.map(async (path) => path && readFileSync(path, "latin1"));
+  return paths.map(async (path) => path && readFileSync(path, "utf8"));
 }
 
 const invalid = (message: string) => new LeaseholdError("BAD_FIELD", message);

@@ -46,17 +46,18 @@ export class Name {
   /** A lookup of the system's resolver cannot be cancelled, so at most one is open. */
   #systemLookup?: Promise<boolean>;
 
-  constructor(text: string, usesTls: boolean, onChange: () => void) {
+  /** @param field the setting, for an error */
+  constructor(field: string, text: string, usesTls: boolean, onChange: () => void) {
     const pattern = `^(?:${usesTls ? "https" : "http"}://)?((?:([\\w.-]+)|\\[([\\da-f:.]+)\\]):(\\d+))/?$`;
-    const [, address, name, ip, port] = text.trim().match(new RegExp(pattern, "i")) ?? [];
+    const [, address, name, ip, port] = text.match(new RegExp(pattern, "i")) ?? [];
     this.address = address;
     this.host = name ?? ip;
     this.port = Number(port);
     this.#onChange = onChange;
-    if (!(this.port > 0 && this.port < 65_536)) {
+    if (!(this.port > 0 && this.port < 65_536) || (ip && !isIP(ip))) {
       const hint = usesTls ? "this client uses TLS" : "for https://, set LEASEHOLD_CA";
       // A query may contain a secret.
-      throw badField("an endpoint", JSON.stringify(text.replace(/\?.*/s, "?...")), `host:port; ${hint}`);
+      throw badField(field, JSON.stringify(text.replace(/\?.*/s, "?...")), `host:port, separated by commas; ${hint}`);
     }
     if (isIP(this.host)) this.endpoints = [new Endpoint(this, this.host)];
   }

@@ -1,5 +1,6 @@
 import { badField, check, checkKeys, checkResource } from "./checks.js";
 import { LeaseholdError } from "./errors.js";
+import { exactVariable, trim, variable } from "./text.js";
 import { decodeInteger } from "./wire.js";
 
 /**
@@ -26,7 +27,8 @@ export function checkGrant(grant: Grant): Grant {
   const { proof = "" } = grant;
   if (typeof proof !== "string" || !/^([\da-f]{2})*$/i.test(proof))
     throw badField("the proof", "not hex", "that of `lease.grant()`");
-  return { ...grant };
+  check(typeof (grant.cluster_id ?? "") === "string", "cluster_id", grant.cluster_id, "a string");
+  return grant.cluster_id ? { ...grant, cluster_id: trim(grant.cluster_id) } : { ...grant };
 }
 
 /**
@@ -35,19 +37,22 @@ export function checkGrant(grant: Grant): Grant {
  * @throws LeaseholdError with the reason `BAD_FIELD`, without `LEASEHOLD_RESOURCE` or `LEASEHOLD_TOKEN`
  */
 export function grantFromEnv(): Grant {
-  const { LEASEHOLD_RESOURCE: resource, LEASEHOLD_TOKEN: token = "", LEASEHOLD_FENCED_AS: fencedAs = "" } = process.env;
+  const { env } = process;
+  const [resource, token] = [exactVariable(env, "LEASEHOLD_RESOURCE"), variable(env, "LEASEHOLD_TOKEN")];
+  const fencedAs = env.LEASEHOLD_FENCED_AS ?? "";
   const advice = "run this program under `leasehold lock`";
   if (!resource) throw badField("LEASEHOLD_RESOURCE", "empty", `a resource; ${advice}`);
   // The value is not shown, because it may be a bearer token.
-  if (!/^[1-9]\d*$/.test(token)) throw badField("LEASEHOLD_TOKEN", "not a number", `a fencing token; ${advice}`);
+  if (!/^0*[1-9]\d*$/.test(token))
+    throw badField("LEASEHOLD_TOKEN", "not a positive number", `a fencing token; ${advice}`);
   // For another resource, the name and the kind come from an outer `leasehold lock`.
   const isOwn = fencedAs.replace(/#\d+$/, "") === resource;
   return checkGrant({
     fenced_as: isOwn ? fencedAs : resource,
     token: decodeInteger("LEASEHOLD_TOKEN", token),
-    cluster_id: process.env.LEASEHOLD_CLUSTER_ID ?? "",
-    proof: process.env.LEASEHOLD_PROOF ?? "",
-    shared: isOwn && process.env.LEASEHOLD_KIND === "shared",
+    cluster_id: variable(env, "LEASEHOLD_CLUSTER_ID"),
+    proof: variable(env, "LEASEHOLD_PROOF"),
+    shared: isOwn && env.LEASEHOLD_KIND === "shared",
   });
 }
 

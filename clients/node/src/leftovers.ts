@@ -3,6 +3,7 @@ import { Cancellation, type CancelRequest, type CancelResult, type CancelTarget 
 import { monotonic } from "./clock.js";
 import type { Cluster } from "./cluster.js";
 import { Limiter } from "./limiter.js";
+import { quoteName } from "./text.js";
 import { CLOSED, SWITCHED } from "./wire.js";
 
 /** Thousands of leases can be lost at once, and the retries of their Cancels must not use all CPU time. */
@@ -111,7 +112,7 @@ export class Leftovers {
   #onResult({ target, isSuperseded }: Cancellation, { failure, hadEnded, hasSkippedDelay }: CancelResult): void {
     if (failure === CLOSED || failure === SWITCHED) return;
     const { logger } = this.#cluster.settings;
-    if (failure) logger.warn(`a claim on ${target.resource} remains until it expires: ${failure.message}`);
+    if (failure) logger.warn(`a claim on ${quoteName(target.resource)} remains until it expires: ${failure.message}`);
     const isIntended = target.isVoluntary && !hadEnded && !failure;
     if (!hasSkippedDelay && !isIntended && !isSuperseded) this.addBlock(target, !!failure);
   }

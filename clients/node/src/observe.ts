@@ -5,6 +5,7 @@ import type { Context } from "./context.js";
 import type { Deadline } from "./deadline.js";
 import type { Endpoint } from "./endpoint.js";
 import { UnavailableError } from "./errors.js";
+import { quoteName } from "./text.js";
 import { decodeInteger, type GetResponse, LEASE_SERVICE, unknown, type WireError, type WireLease } from "./wire.js";
 
 /** A watch that is silent for this long is stuck, because nodes report progress every 5 s. */
@@ -74,7 +75,7 @@ async function* follow(context: Context, resource: string, signal?: AbortSignal)
       [deadline, faults] = [context.deadline(timeout, signal), 1];
     }
     deadline.throwIfAborted();
-    const message = `cannot watch ${resource}: ${next.value}`;
+    const message = `cannot watch ${quoteName(resource)}: ${next.value}`;
     if (deadline.isOver) throw new UnavailableError("UNREACHABLE", message);
     previous = endpoint;
     await deadline.sleep(backoff(faults, unknown("fault", message)));

@@ -7,6 +7,7 @@ import type { Context } from "./context.js";
 import type { Deadline } from "./deadline.js";
 import { HeldError, type LeaseholdError, outcomeUnknown } from "./errors.js";
 import type { AcquireOptions } from "./options.js";
+import { quoteName } from "./text.js";
 import { decodeDuration, type GetResponse } from "./wire.js";
 
 const EXPLANATION_MAX = 1000;
@@ -36,7 +37,7 @@ export class Refusal {
   async explain(deadline: Deadline): Promise<void> {
     if (this.#reason !== "WAIT_OVER") return;
     const resource = this.#resource;
-    this.#message = `${resource} was not acquired within ${format(this.#options.wait ?? 0)}`;
+    this.#message = `${quoteName(resource)} was not acquired within ${format(this.#options.wait ?? 0)}`;
     const options = { deadline: deadline.atMost(EXPLANATION_MAX), message: () => ({ resource }) };
     const read = await this.#context.call<GetResponse>("Get", options).start();
     deadline.throwIfAborted();
@@ -44,7 +45,7 @@ export class Refusal {
     if (lease) {
       this.#hasHolder = true;
       this.#metadata = { holder: lease.holder ?? "", token: lease.token ?? "" };
-      this.#message += `: it is held by ${this.#metadata.holder} with token ${this.#metadata.token}`;
+      this.#message += `: it is held by ${quoteName(this.#metadata.holder)} with token ${this.#metadata.token}`;
     } else if (lockDelayEndsIn) {
       this.#message += `: its lock-delay lasts ${format(decodeDuration(lockDelayEndsIn))}`;
     }
@@ -69,11 +70,13 @@ export class Refusal {
       if (lost) return outage(`this client's own lost lease on ${lost} blocks it until it is ended or expires`);
       const block = leftovers.blockOf(resource);
       if (block && block.liveUntil > monotonic()) {
-        return outage(`this client's own claim on ${resource} was not cancelled, and may block it until it expires`);
+        return outage(
+          `this client's own claim on ${quoteName(resource)} was not cancelled, and may block it until it expires`,
+        );
       }
       if (block && !this.#hasHolder) {
         return outage(
-          `the lock-delay or holdAtLeast of this client's own lost lease or unused grant blocks ${resource}`,
+          `the lock-delay or holdAtLeast of this client's own lost lease or unused grant blocks ${quoteName(resource)}`,
         );
       }
     }

@@ -63,6 +63,8 @@ function encodeMutation(mutation: Mutation): object {
   const { value } = mutation;
   if (typeof value !== "string" && !types.isUint8Array(value))
     throw badField("the value", `of type ${typeof value}`, "a string or a Uint8Array");
+  if (typeof value === "string" && /\p{Cs}/u.test(value))
+    throw badField("the value", "a string with an unpaired surrogate", "text that UTF-8 can encode, or a Uint8Array");
   const bytes = Buffer.from(value as Uint8Array);
   if (bytes.length > 2 ** 20) throw badField("the value", `${bytes.length} bytes long`, "at most 1 MiB");
   return { [op]: { key: checkKey(key), value: bytes.toString("base64") }, expectedVersion: version };

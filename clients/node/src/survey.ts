@@ -5,6 +5,7 @@ import type { Cluster } from "./cluster.js";
 import type { Deadline } from "./deadline.js";
 import type { Endpoint } from "./endpoint.js";
 import { STORES } from "./service.js";
+import { quoteName } from "./text.js";
 import type { Outcome } from "./transport.js";
 import { CLOSED, type Failure, notApplied } from "./wire.js";
 
@@ -183,7 +184,7 @@ export class Survey {
     if (outcome.failure) {
       // The server's message asks for "inspect" on all resources, but any permission is enough.
       const { reason, metadata } = outcome.failure;
-      const message = `${metadata?.principal} has no permissions; the access file of ${address} must give it one`;
+      const message = `${quoteName(metadata?.principal ?? "the client")} has no permissions; the access file of ${address} must give it one`;
       return reason === "NOT_ALLOWED" ? { ...outcome.failure, message } : outcome.failure;
     }
     const { role, clusterId } = outcome.response;

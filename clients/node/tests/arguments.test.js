@@ -25,6 +25,7 @@ test("a bad argument is refused with its value and what is allowed", async () =>
     [() => client.acquireAll("a"), /an array/],
     [() => client.run("a", () => {}), /run\(resource, \{\}, work\)/],
     [() => data.put("k", { secret: 5 }), /is of type object; allowed: a string or a Uint8Array/],
+    [() => data.put("k", "\ud83d"), /unpaired surrogate/],
     [() => data.put("k", "v", { version: 1 }), /allowed: expectedVersion/],
     [() => data.put("k", Buffer.alloc(2 ** 20 + 1)), /at most 1 MiB/],
     [() => store.fenced({ fenced_as: "a", token: 2 ** 53 }), /safe integer/],
@@ -39,6 +40,8 @@ test("a bad setting is refused without showing a secret", () => {
   new Client({ ...config, endpoints: ["http://a_b:1/", " [::1]:2"] });
   for (const [settings, message] of [
     [{ endpoints: [] }, /LEASEHOLD_ENDPOINTS/],
+    [{ endpoints: ["", " , "] }, /0 addresses/],
+    [{ endpoints: ["a:1 b:2"] }, /in endpoints .*separated by commas/],
     [{ endpoints: "a:1" }, /an array/],
     ...["host", "host:0", "host:65536", "https://host:1"].map((it) => [{ endpoints: [it] }, /"; allowed: host:port/]),
     [{ endpoints: ["user:secret@host:1"] }, /^(?!.*secret).*host:port/],
@@ -46,9 +49,19 @@ test("a bad setting is refused without showing a secret", () => {
     [{ endpoint: "a:1" }, /is 'endpoint'; allowed: endpoints/],
     [{ timeout: 0 }, /timeout is 0/],
     [{ bearerFile: "token" }, /needs TLS/],
-    [{ caFile: notPem }, /has no CERTIFICATE/],
+    [{ caFile: notPem }, /has no certificate/],
     [{ caFile: Buffer.from("secret") }, /of type object; allowed: the path of a file/],
   ]) {
     assert.throws(() => new Client({ ...config, ...settings }), { reason: "BAD_FIELD", message });
   }
+});
+
+test("an empty path is refused, and an option overrides an empty variable", () => {
+  for (const key of ["caFile", "certFile", "keyFile", "bearerFile"]) {
+    assert.throws(() => new Store({ ...config, [key]: "" }), {
+      reason: "BAD_FIELD",
+      message: RegExp(`${key} is empty`),
+    });
+  }
+  assert.throws(() => new Client({ ...config, env: { LEASEHOLD_CA: "" }, caFile: "missing.pem" }), /missing.pem/);
 });

@@ -2,7 +2,7 @@
 
 import os from "node:os";
 import { createInterface } from "node:readline";
-import { Client, LeaseholdError, LeaseLostError, Store, UnavailableError } from "leasehold-client";
+import { Client, grantFromEnv, LeaseholdError, LeaseLostError, Store, UnavailableError } from "leasehold-client";
 
 const { uptime } = os;
 let suspended = 0;
@@ -11,7 +11,7 @@ os.uptime = () => uptime() + suspended / 1000;
 const logger = { warn: (line) => console.error("WARN", line), error: (line) => console.error("ERROR", line) };
 const config = { logger, timeout: Number(process.env.DRIVER_TIMEOUT) || undefined };
 const client = new Client(config);
-const store = process.env.LEASEHOLD_STORE && new Store(config);
+const store = process.env.LEASEHOLD_STORE !== undefined && new Store(config);
 const leases = new Map();
 const handles = new Map();
 const controllers = new Map();
@@ -92,6 +92,9 @@ const operations = {
     const name = `${of}/${handle}`;
     if (!handles.has(name)) handles.set(name, store.fenced(lease.grant()));
     await handles.get(name).write([{ op, key, value }]);
+  },
+  async put_inherited({ key, value }) {
+    await store.fenced(grantFromEnv()).put(key, value);
   },
   observe: (request) => void observe(request),
   stats() {
