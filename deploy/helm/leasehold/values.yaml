@@ -8,6 +8,8 @@ init:
 # of any client plus its lock-delay.
 gracePeriod: ""
 
+# You must choose between `secure` and `plainText`, or set all your own Secrets in `tls`.
+
 # Switches on TLS and access rules. The pods then need the Secrets NAME-server, NAME-peer, NAME-operator,
 # NAME-backup and NAME-store, where NAME is the name of the nodes' StatefulSet. `leasehold certs --secrets NAME` prints them.
 secure: false
@@ -16,6 +18,10 @@ secure: false
 applications: {}
 # With `secure`: cert-manager creates two CAs, and issues all certificates.
 certManager: false
+
+# Allows ports without TLS, which serve every pod that can connect. Without access rules, each of these pods is an admin, and
+# the web UI asks for no key. `plain_text: true` in the settings of nodes or stores also needs this value.
+plainText: false
 
 image:
   repository: leasehold
@@ -82,7 +88,7 @@ backup:
     requests: {cpu: 10m, memory: 32Mi}
 
 # The next two values name your own Secrets. With `secure`, each one replaces a default. Without it, each one switches on
-# only its own protection.
+# only its own protection. Pods mount only the keys of a Secret that this file names.
 
 # Secrets with the keys `tls.crt`, `tls.key` and `ca.crt`, as cert-manager writes them.
 tls:
@@ -92,7 +98,7 @@ tls:
   # The rules of `secure` expect the common name `operator`.
   clientSecret: ""
   # For the CronJob. This client needs `backup`. The rules of `secure` expect the common name `backup`.
-  # Without `secure`, the default is `clientSecret`.
+  # Without access rules, the default is `clientSecret`.
   backupSecret: ""
   # For the store's calls to the nodes. This client needs `store`. The rules of `secure` expect the common name `store`.
   # Without access rules, the default is `clientSecret`.
@@ -111,10 +117,11 @@ podSecurityContext:
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: {type: RuntimeDefault}
 
-# Only the nodes may reach the peer port, 7200.
+# Only the nodes may reach the peer port, 7200. Many network plugins ignore a NetworkPolicy.
 networkPolicy:
   enabled: true
-  # Who may reach the other ports, as in `from` of a NetworkPolicy. Include Prometheus. Empty: everybody.
+  # Who may reach the other ports, as in `from` of a NetworkPolicy. Include Prometheus. Empty: everybody, but the metrics
+  # ports have no authentication, and are then open only with `monitoring.enabled` or `plainText`.
   clients: []
 
 # For the Prometheus Operator.

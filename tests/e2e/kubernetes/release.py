@@ -40,11 +40,15 @@ class Release:
     def run_block(self, words):
         return self.shell(self.block(words))
 
-    def try_helm(self, verb, *options):
-        return attempt("helm", verb, self.name, CHART, *options)
+    def plain_text_block(self, words: str) -> str:
+        """A block of the guide that installs the chart, changed to install it without TLS."""
+        return self.block(words).replace("secure=true", "plainText=true")
 
-    def helm(self, verb, *options):
-        return run("helm", verb, self.name, CHART, *options)
+    def try_helm(self, verb, *options, plain_text=True):
+        return attempt("helm", verb, self.name, CHART, f"--set=plainText={plain_text}", *options)
+
+    def helm(self, verb, *options, plain_text=True):
+        return run("helm", verb, self.name, CHART, f"--set=plainText={plain_text}", *options)
 
     def install(self, *options):
         notes = self.helm("install", "--set=init=true", "--wait", *options)

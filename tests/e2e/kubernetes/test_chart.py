@@ -56,7 +56,7 @@ BAD_VALUES = {
 
 
 def test_an_invalid_chart_value_fails_with_a_suggested_fix(release):
-    run("helm", "lint", "--strict", CHART, "--set=init=true")
+    run("helm", "lint", "--strict", CHART, "--set=init=true,plainText=true")
     for value, remedy in BAD_VALUES.items():
         assert_fails(release.try_helm("template", f"--set={value}"), value.partition("=")[0], remedy)
     for name in "a" * 33, "1st", "a.b":
@@ -79,19 +79,21 @@ def test_the_released_chart_and_image_refuse_a_late_write(release):
 def test_the_helm_notes_warn_about_missing_protections_and_backups(release):
     tls, everybody = "tls.serverSecret=a,tls.clientSecret=b", "every pod that can connect is an admin"
     notes = lambda values: release.helm("install", "--dry-run=server", f"--set=init=false,{values}").partition("NOTES:")[2]
+    everything = f"{tls},tls.peerSecret=p,accessSecret=c,tls.storeSecret=d"
     for values, words in {
         "backup.keep=1": "No backup is configured",
         "backup.existingClaim=typo": "create the PersistentVolumeClaim typo",
         "ui.enabled=false": everybody,
         "accessSecret=c": everybody,
         f"{tls},nodes.settings.tls.plain_text=true": everybody,
-        f"{tls},store.settings.tls.require_client_certificate=false": everybody,
+        f"{tls},store.settings.tls.plain_text=true": everybody,
         tls: "every pod with a client certificate is an admin",
         f"{tls},accessSecret=c,tls.storeSecret=d": "between the nodes is not encrypted",
-        f"{tls},backup.existingClaim=e": "the CronJob uses the certificate of an admin",
+        f"{everything},store.settings.tls.plain_text=true": "clients can connect without TLS",
+        f"{everything},nodes.settings.peer_tls.plain_text=true": "the peer port accepts connections without TLS",
     }.items():
         assert words in notes(values), f"with {values}, the notes do not say {words!r}"
-    assert "WARNING" not in notes(f"{tls},tls.peerSecret=p,accessSecret=c,tls.storeSecret=d"), "the notes warn in spite of all protections"
+    assert "WARNING" not in notes(f"{everything},plainText=false"), "the notes warn in spite of all protections"
 
 
 def test_the_peer_port_is_declared_as_plain_tcp_for_service_meshes(release):
@@ -267,7 +269,7 @@ def test_cron_job_backups_work_with_access_rules_and_restore_an_uninstalled_rele
     release.shell("helm get values leasehold --output=yaml > values.yaml; helm uninstall leasehold --wait")
     kubectl("delete", "pvc", "--selector=app.kubernetes.io/instance=leasehold")
     release.run_block("image: busybox")
-    release.helm("install", "--values", release.directory / "values.yaml", "--set=init=false")
+    release.helm("install", "--values", release.directory / "values.yaml", "--set=init=false", plain_text=False)
     release.wait_for_status("do not belong to a cluster")
     release.shell(release.block("cluster restore").replace("2m", "1s"))
     check_restore(release)
@@ -319,7 +321,9 @@ def start_postgresql(directory):
 @pytest.mark.long
 def test_two_stores_in_postgresql_refuse_a_late_write_even_after_a_restart(release):
     release.shell(
-        start_postgresql(release.directory) + release.block("install-sql").rstrip() + " --set store.settings.postgres.allow_unreplicated=true"
+        start_postgresql(release.directory)
+        + release.plain_text_block("install-sql").rstrip()
+        + " --set store.settings.postgres.allow_unreplicated=true"
     )
     release.wait_until_healthy()
     assert "refused with 73" in release.run_block("status late"), "the late write was accepted"

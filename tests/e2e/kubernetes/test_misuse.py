@@ -61,7 +61,7 @@ def test_a_repeated_install_an_upgrade_or_a_second_helm_release_keeps_all_leases
 
 
 def test_rendered_manifests_can_be_applied_repeatedly(release):
-    release.run_block("helm template")
+    release.shell(release.plain_text_block("helm template"))
     release.wait_until_healthy()
     with ContendedLease(release, "1h") as lease:
         for values in "init=true", "init=true", "init=true,image.tag=next":
@@ -150,7 +150,7 @@ def test_after_total_data_loss_init_waits_for_old_leases_and_rebinds_the_store(r
     token = release.run("acquire", "old").strip()
     release.run("lock", "job", "--", "leasehold", "data", "put", "job", "key", "value")
     with ContendedLease(release, "1h") as lease:
-        release.shell(release.block("gracePeriod=2m").replace("2m", "1h"))
+        release.shell(release.plain_text_block("gracePeriod=2m").replace("2m", "1h"))
         release.wait_for_status("leasehold data adopt")
         lease.wait_for_rival(UNAVAILABLE)
         release.run_block("data adopt")

@@ -39,7 +39,7 @@ def check_the_application(release):
 
 
 def test_the_guide_gives_an_application_pod_its_own_identity(release):
-    assert_fails(release.try_helm("install", "--set=init=true,secure=true"), "needs the Secret", "leasehold certs")
+    assert_fails(release.try_helm("install", "--set=init=true,secure=true", plain_text=False), "needs the Secret", "leasehold certs")
     notes = release.install_securely()
     assert notes.count("WARNING") == 1 and "WARNING: init=true" in notes, notes
     check_the_application(release)
@@ -47,7 +47,7 @@ def test_the_guide_gives_an_application_pod_its_own_identity(release):
 
 def test_the_chart_names_a_missing_secret_or_rule_of_the_store(release):
     release.create_secrets()
-    install = lambda *options: release.try_helm("install", "--dry-run=server", "--set=init=true,secure=true", *options)
+    install = lambda *options: release.try_helm("install", "--dry-run=server", "--set=init=true,secure=true", *options, plain_text=False)
     kubectl("delete", "secret", "leasehold-store")
     release.shell(re.search("leasehold certs .*", assert_fails(install(), "needs the Secret leasehold-store"))[0])
     assert install().returncode == 0

@@ -3,6 +3,7 @@
 init: bool
 gracePeriod: string
 secure: bool
+plainText: bool
 applications: map
 certManager: bool
 image: {repository: string, tag: string, pullPolicy: string, pullSecrets: list}
@@ -25,7 +26,8 @@ monitoring: {enabled: bool, rules: string, labels: map}
 {{- fail (print "\n\n" $text) }}
 {{- end }}
 
-{{/* Takes a path, its values and their types. A missing map or list becomes empty, so that null clears a default. */}}
+{{/* Takes a path, its values and their types. A missing map or list becomes empty, so that null clears a default.
+`plainText` can be missing, because --reuse-values ignores new defaults. */}}
 {{- define "leasehold.checkTypes" -}}
 {{- $path := index . 0 }}{{ $values := index . 1 }}{{ $types := index . 2 }}
 {{- range $key, $_ := $values }}
@@ -39,7 +41,7 @@ monitoring: {enabled: bool, rules: string, labels: map}
   {{- if and (kindIs "invalid" (index $values $key)) (eq $wanted "map") }}{{ $_ := set $values $key dict }}{{ end }}
   {{- $value := index $values $key }}
   {{- $got := get (dict "int64" "number" "float64" "number" "int" "number" "slice" "list") (kindOf $value) | default (kindOf $value) }}
-  {{- if and (ne $got $wanted) (not (and (eq $got "invalid") (or (eq $key "init") (eq $wanted "list")))) }}
+  {{- if and (ne $got $wanted) (not (and (eq $got "invalid") (or (has $key (list "init" "plainText")) (eq $wanted "list")))) }}
     {{- $hints := dict "bool" "true or false, without quotes" "number" "a number, without quotes" "list" "a list, such as --set 'KEY={a,b}'"
       "string" "a string. Quote it, or use --set-string" "map" "a map. Set one of its keys, as in values.yaml" }}
     {{- include "leasehold.fail" (list "%v%v is %v, but must be %v." $path $key (toJson $value) (get $hints $wanted)) }}
@@ -104,15 +106,12 @@ monitoring: {enabled: bool, rules: string, labels: map}
   {{- include "leasehold.fail" (list "tls.storeSecret has no effect without TLS. Set secure=true.") }}
 {{- else if and $v.store.enabled $v.accessSecret $v.tls.serverSecret (not $v.tls.storeSecret) }}
   {{- include "leasehold.fail" (list "accessSecret needs tls.storeSecret, because the store is a client of the nodes. Set it to a Secret with a client certificate, and give that client the permission `store` on the resource \"\".") }}
+{{- else if and $v.backup.existingClaim $v.accessSecret $v.tls.serverSecret (not $v.tls.backupSecret) }}
+  {{- include "leasehold.fail" (list "accessSecret needs tls.backupSecret, because the CronJob would otherwise be an admin. Set it to a Secret with a client certificate, and give that client the permission `backup` on the resource \"\".") }}
 {{- else if ne (empty $v.tls.serverSecret) (empty $v.tls.clientSecret) }}
   {{- include "leasehold.fail" (list "tls.serverSecret and tls.clientSecret belong together, because the chart's own commands need a certificate. Set both, or neither.") }}
 {{- else if and $v.monitoring.rules (not (hasKey (fromYaml $v.monitoring.rules) "groups")) }}
   {{- include "leasehold.fail" (list "monitoring.rules must be the content of a rules file. Use --set-file monitoring.rules=deploy/monitoring/alerts.yml.") }}
-{{- end }}
-{{- range $key, $section := pick $v.nodes.settings "tls" "peer_tls" }}
-  {{- if not (kindIs "map" $section) }}
-    {{- include "leasehold.fail" (list "nodes.settings.%v is %v, but must be a section. To switch TLS on, set the Secrets in `tls`." $key $section) }}
-  {{- end }}
 {{- end }}
 {{- range $key := list "nodes" "store" }}
   {{- $size := (get $v $key).volume.size }}
@@ -120,4 +119,5 @@ monitoring: {enabled: bool, rules: string, labels: map}
     {{- include "leasehold.fail" (list "%v.volume.size is %v, but must be a size such as 500Mi or 10Gi." $key $size) }}
   {{- end }}
 {{- end }}
+{{- include "leasehold.checkPorts" . }}
 {{- end }}

@@ -51,9 +51,13 @@ metadata:
 {{- end }}
 {{- range $key, $value := (index . 2).podSpec }}{{ $_ := set $spec $key $value }}{{ end }}
 {{- toYaml $spec }}
+{{- /* Only these keys are mounted, because a Secret can have more. That of a database's CA often has the CA's private key. */}}
+{{- $keys := dict "access" (list "access.toml") "ca" (list "ca.crt") "postgres" (list "ca.crt") }}
 volumes:
 {{- range $folder, $secret := last . }}{{ if $secret }}
-  - {name: {{ $folder }}, secret: {secretName: {{ quote $secret }}, defaultMode: 288}} # 0440
+  {{- $items := list }}
+  {{- range get $keys $folder | default (list "ca.crt" "tls.crt" "tls.key") }}{{ $items = append $items (dict "key" . "path" .) }}{{ end }}
+  - {name: {{ $folder }}, secret: {secretName: {{ quote $secret }}, items: {{ toJson $items }}, defaultMode: 288}} # 0440
 {{- end }}{{ end }}
 {{- end }}
 
