@@ -12,7 +12,9 @@ rule_files: [alerts.yml]
 # For servers with `tls = true` in [metrics], add this to their job:
 #
 #   scheme: https
-#   tls_config: {ca_file: /etc/leasehold/ca.pem}
+#   tls_config: {ca_file: /etc/prometheus/leasehold-ca.pem}
+#
+# That file is a copy of ca.pem. Do not add Prometheus to the group leasehold, because this group can read the servers' keys.
 scrape_configs:
   - job_name: leasehold-node
     static_configs:

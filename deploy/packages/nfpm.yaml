@@ -25,8 +25,11 @@ contents:
   - { dst: /etc/leasehold, type: dir }
   - { src: target/package-files/etc/leasehold.toml, dst: /etc/leasehold/leasehold.toml, type: config|noreplace }
   - { src: target/package-files/etc/backup.env, dst: /etc/leasehold/backup.env, type: config|noreplace }
-  - { src: target/package-files/etc/store.env, dst: /etc/leasehold/store.env, type: config|noreplace }
-  # This config can contain the password of a database.
+  # These two files can contain the password of a database.
+  - src: target/package-files/etc/store.env
+    dst: /etc/leasehold/store.env
+    type: config|noreplace
+    file_info: { mode: 0640, group: leasehold }
   - src: target/package-files/etc/store.toml
     dst: /etc/leasehold/store.toml
     type: config|noreplace

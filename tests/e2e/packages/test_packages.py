@@ -63,7 +63,7 @@ def test_the_chart_and_the_compose_files_use_the_released_image():
     assert image == f"leasehold:{version}", f"{image} has the version {version}"
     compose = release_file("docker-compose.yml").read_text() + release_file("docker-compose.tls.yml").read_text()
     assert not re.search(r"^ *build:", compose, re.M), "a compose file needs the sources"
-    for text in [compose, run("helm", "template", release_file("leasehold-[0-9]*.tgz"))]:
+    for text in [compose, run("helm", "template", release_file("leasehold-[0-9]*.tgz"), "--set=secure=true")]:
         named = set(re.findall(r"^[ -]*image: \"?([^\s\"]+)", text, re.M))
         assert named == {image}, f"expected only {image}, but found {named}"
 
@@ -356,11 +356,18 @@ def check_refused_upgrades(machine, upgrade):
         machine.run(f"mv /etc/leasehold/{name}.good /etc/leasehold/{name}")
 
 
+def readable_keys(machine, unit):
+    """Which keys of the three units the group leasehold can read inside this unit."""
+    command = f"nsenter --target={main_pid(machine, unit)} --mount setpriv --reuid=nobody --regid=leasehold --clear-groups test -r"
+    return [name for name in ("backup", "peer", "server", "store") if not machine.attempt(f"{command} /etc/leasehold/{name}.key").returncode]
+
+
 def package_keeps_data_and_configs(machine, install, upgrade, remove, saved=""):
     """Takes a node and a store through install, upgrade and removal. A removal appends `saved` to the name of a changed config."""
     machine.run(install)
     assert machine.attempt(f"systemctl is-active {UNITS} {TIMER}").stdout.split() == ["inactive"] * 3, "the package has started a unit"
-    assert machine.run("stat --format '%a %G' /etc/leasehold/store.toml") == "640 leasehold", "other users can read the store's password"
+    for name in "store.toml", "store.env":
+        assert machine.run(f"stat --format '%a %G' /etc/leasehold/{name}") == "640 leasehold", "other users can read the store's password"
     machine.run("ls /usr/share/man/man1/leasehold.1.gz /usr/share/bash-completion/completions/leasehold /usr/share/doc/leasehold/NOTICES")
     install_keys(machine)
     machine.run(
@@ -368,6 +375,7 @@ def package_keeps_data_and_configs(machine, install, upgrade, remove, saved=""):
         "leasehold cluster init --skip-wait --single 127.0.0.1:7100"
     )
     acquire_and_write(machine)
+    assert [readable_keys(machine, unit) for unit in ("leasehold-server", "leasehold-store")] == [["peer", "server"], ["server", "store"]]
     machine.run("echo LEASEHOLD_ENDPOINTS=127.0.0.1:7100 >> /etc/leasehold/backup.env; systemctl start leasehold-backup")
     configs = ["/etc/leasehold/leasehold.toml", "/etc/leasehold/store.toml", "/etc/leasehold/store.env", "/etc/leasehold/backup.env"]
     machine.run(f"echo '# edited' | tee --append {' '.join(configs)}")
