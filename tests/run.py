@@ -36,7 +36,7 @@ GO_DRIVER = "cd clients/go && CGO_ENABLED=1 CC=gcc GOFLAGS=-race go build -o ../
 # The race detector's own memory would hide that of the library.
 PLAIN_GO_DRIVER = "cd clients/go && go build -o ../../target/plain-go-driver ./internal/driver"
 PYTHON_DRIVERS = "target/python-client/bin/python clients/python/tests/drivers"
-JAVA_DRIVER, NODE_DRIVER = "tests/conformance/drivers/java", "target/node/bin/node clients/node/tests/driver.js"
+JAVA_DRIVER, NODE_DRIVER = "tests/conformance/drivers/java", "target/node/bin/node clients/node/tests/driver.mjs"
 WHEEL, JARS, NPM_PACKAGE = (f"clients/{language}/test build" for language in ("python", "java", "node"))
 FENCE_DRIVERS = " && ".join(f"tests/e2e/postgresql/drivers/{language}/build" for language in ("go", "java", "rust"))
 RELEASE_TOOLS = "docker helm java node syft"
@@ -250,7 +250,7 @@ def timed_suites(seed):
             tools="go",
             needs=(RUST_DRIVER, GO_DRIVER, WHEEL),
         ),
-        Suite("conformance-mutations", "tests/conformance/mutations.py", None, {"planted_bugs_noticed": 82}, tools="go", needs=(GO_DRIVER,)),
+        Suite("conformance-mutations", "tests/conformance/mutations.py", None, {"planted_bugs_noticed": 93}, tools="go openssl", needs=(GO_DRIVER,)),
         Suite("sequence-mutations", "tests/conformance/sequence_mutations.py", None, {"planted_bugs_noticed": 8}, tools="java node", needs=(JARS,)),
         # As on a Mac, `sh` is bash. `grep` fails if the filters match no tests.
         Suite(

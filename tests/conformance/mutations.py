@@ -4,8 +4,8 @@
     tests/conformance/mutations.py
     tests/conformance/mutations.py no-margin drops-slow-attempt
 
-A bug counts only if the driver builds with it, and its scenario fails with the expected words. It needs Go and a C
-compiler. The sources are not changed.
+A bug counts only if the driver builds with it, and its scenario fails with the expected words. It needs Go, a C
+compiler and openssl. The sources are not changed.
 """
 
 import json
@@ -21,6 +21,12 @@ LIBRARY = HERE.parents[1] / "clients" / "go"
 GO = {"CC": "gcc"} | os.environ | {"CGO_ENABLED": "1", "GOFLAGS": "-race", "GOPROXY": "off", "GOTOOLCHAIN": "local"}
 # Used instead of a rule number for the rules of docs/shards.md.
 SHARDS = "S"
+
+
+def input_bug(name: str, row: str, expected_failure: str, file: str, text: str, replacement: str) -> Bug:
+    """A bug that one row of the table in inputs.py must detect."""
+    return Bug(name, 16, 87, f"{row} -- {expected_failure}", file, text, replacement, f"^{row}$")
+
 
 BUGS = [
     Bug(
@@ -160,7 +166,7 @@ BUGS = [
     ),
     Bug("unconditional-write", 12, 67, "has undone", "unnumbered.go", "request.UnchangedSince = strconv.FormatUint(u.revision.Load(), 10)", ""),
     Bug("first-refused-token-is-final", 13, 52, "the waiter has ended with", "call.go", " && r.cluster.hasOnly(r.unaccepted)", ""),
-    Bug("takes-empty-bearer-file", 13, 52, "anonymous has no permission", "credentials.go", 'token == "" || ', ""),
+    Bug("takes-empty-bearer-file", 13, 52, "anonymous has no permission", "credentials.go", 'c.bearerFile.path != "" && token == ""', "false"),
     Bug("unknown-end-is-final", 14, 55, "must succeed, but got {'error': 'ENDED'", "acquire.go", 'why != "cancelled"', 'why == "forced"'),
     Bug("unknown-reason-is-not-applied", 14, 55, "the Cancel after an unknown outcome", "wire.go", 'w.Metadata["applied"] != "no"', "false"),
     Bug(
@@ -180,6 +186,19 @@ BUGS = [
     Bug("waits-silently", 15, 60, "the hint in the log", "cluster.go", "time.Since(c.warnedAt) > time.Minute", "false"),
     Bug("takes-silence-for-a-wait", 15, 61, "a warning with the node's address", "poll.go", "r.warnAboutLongOutage()", ""),
     Bug("prints-secret", 16, 60, "the error shows a secret", "credentials.go", "!looksLikePath(f.path)", "false"),
+    input_bug("keeps-byte-order-mark", "id: from an env file of Windows", "it is refused", "text.go", r" || r == '\uFEFF'", ""),
+    input_bug(
+        "drops-trimmed-id", "id: another one, with spaces around it", "`acquire` must fail", "config.go", 'c.getenv("LEASEHOLD_CLUSTER_ID")', '""'
+    ),
+    input_bug("shows-password", "endpoints: a password with a comma", "the error shows", "config.go", 'strings.Contains(listed, "@")', "false"),
+    input_bug("empty-ca-is-plain", "variable: an empty CA", "it is accepted", "credentials.go", "len(empty) > 0", "false"),
+    input_bug("trusts-one-ca", "pem: indented as in YAML", "`put_inherited` must", "credentials.go", "range roots {", "range roots[:1] {"),
+    input_bug("sends-only-leaf", "pem: indented as in YAML", "`acquire` must", "credentials.go", "encodeChain(chain)", "encodeChain(chain[:1])"),
+    input_bug("reads-part-of-pem", "pem: an appended part in UTF-16", "it is accepted", "pem.go", r'strings.Contains(content, "\x00")', "false"),
+    input_bug("takes-first-key", "key: two keys", "it is accepted", "pem.go", "len(parsed.keys) != 1", "len(parsed.keys) == 0"),
+    input_bug("hides-encryption", "key: encrypted PKCS#8", "the error must say", "pem.go", 'label == "ENCRYPTED PRIVATE KEY" || ', ""),
+    input_bug("sends-any-bearer", "bearer: typographic quotes", "it is accepted", "credentials.go", " || r > '~'", ""),
+    input_bug("trims-name", "name: spaces around it", "`put_inherited` must", "grant.go", "FencedAs: resource,", "FencedAs: trim(resource),"),
     Bug("trusts-slewed-clock", 1, 81, "TWO HOLDERS", "internal/clock/clock.go", "return max(monotonic, s.Raw-earlier.Raw)", "return monotonic*11/12"),
     Bug("accepts-two-clusters", 3, 78, "must fail with OTHER_CLUSTER", "cluster.go", 'found != "" && found != expected {', "false {"),
     Bug("restore-ends-waiter", 3, 79, "the waiter has ended with", "acquire.go", "waitsOutConflict: waits, ", ""),

@@ -19,7 +19,10 @@ _building = threading.Lock()
 
 
 class Bug(NamedTuple):
-    """`text` occurs in `file` exactly once. `rule` is one of the rules in docs/http.md. Without a `scenario`, the gate's sequences run."""
+    """`text` occurs in `file` exactly once. `rule` is one of the rules in docs/http.md. Without a `scenario`, the gate's sequences run.
+
+    `rows` selects rows of the table in inputs.py.
+    """
 
     name: str
     rule: int | str
@@ -28,6 +31,7 @@ class Bug(NamedTuple):
     file: str
     text: str
     replacement: str
+    rows: str = ""
 
     def applied_to(self, library: Path) -> str:
         """The text of `file` with the bug."""
@@ -45,7 +49,7 @@ def is_bug_detected(bug: Bug, build: Build, directory: Path, leasehold: Path) ->
     with _building:
         driver = build(bug, directory)
     selection, place = (["--only", bug.scenario], f"scenario {bug.scenario:2}") if bug.scenario else (["--seeds", "fixed"], "sequences")
-    done = testkit.attempt(sys.executable, RUNNER, "--leasehold", leasehold, *selection, "--", *driver)
+    done = testkit.attempt(sys.executable, RUNNER, "--leasehold", leasehold, *selection, "--rows", bug.rows, "--", *driver)
     noticed = done.returncode != 0 and bug.expected_failure in done.stdout
     line = f"{'noticed' if noticed else 'MISSED '}  rule {bug.rule:>2}  {place}  {bug.name}\n"
     print(line if noticed else f"{line}expected {bug.expected_failure!r} in:\n{done.stdout}{done.stderr}", end="", flush=True)

@@ -7,6 +7,7 @@ import testkit
 from cluster import BEARER_TOKEN, replace_file, wait_for
 from driver import HOUR, TTL, expect
 from group import Group
+from inputs import BOM, each_line
 from relay import RESPONSES
 from scenarios import expect_early_loss, request_id_in, scenario, wait_behind_rival
 
@@ -146,9 +147,9 @@ def a_new_certificate_is_used_and_bad_files_cost_no_lease(testbed):
     testkit.run(testbed.binary, "certs", other_certs, "--client", "worker")
     files = {"CERT": testbed.directory / "client.pem", "KEY": testbed.directory / "client.key"}
 
-    def install(source):
+    def install(source, edit=str):
         for file in files.values():
-            replace_file(file, source.with_suffix(file.suffix).read_text())
+            replace_file(file, edit(source.with_suffix(file.suffix).read_text()))
 
     install(certs / "worker")
     driver = testbed.start_driver(CA=certs / "ca.pem", **files)
@@ -161,7 +162,8 @@ def a_new_certificate_is_used_and_bad_files_cost_no_lease(testbed):
     testbed.stays_held(TTL, lease)
     install(other_certs / "worker")
     testbed.stays_held(TTL * 1.5, lease)
-    install(certs / "operator")
+    # A reload must read the same forms as the start.
+    install(certs / "operator", lambda text: BOM + each_line("  {}\r\n")(text).rstrip())
     # An open connection may keep its certificate.
     testbed.stays_held(TTL * 2 // 3, lease)
     testbed.reset()
