@@ -42,7 +42,7 @@ final class Acquisition {
         for (String resource : resources) {
           if (!claims.isEmpty() && deadline.isOver()) {
             throw outage(
-                "the timeout passed after %d of %d leases"
+                "the timeout passed after %s of %s leases"
                     .formatted(claims.size(), resources.size()));
           }
           current = new Claimant(this, resource, isInterrupted);
@@ -60,7 +60,10 @@ final class Acquisition {
       // A lease got a stop notice while the client waited for another. Starting over keeps the
       // order.
       if (deadline.isOver()) {
-        throw outage("the leases on " + resources + " could not be kept until all were granted");
+        throw outage(
+            "the leases on "
+                + resources.stream().map(Json::quote).toList()
+                + " could not be kept until all were granted");
       }
     }
   }

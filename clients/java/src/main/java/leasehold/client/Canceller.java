@@ -205,7 +205,7 @@ final class Canceller {
       return CompletableFuture.completedFuture(Result.LEFT);
     } else if (failure != null) {
       if (failure != Failure.CLOSED) {
-        String problem = "a claim on " + claim.resource + " remains until it expires: ";
+        String problem = "a claim on " + Json.quote(claim.resource) + " remains until it expires: ";
         Log.write(Level.WARNING, problem + failure.message());
       }
       return CompletableFuture.completedFuture(Result.FAILED);

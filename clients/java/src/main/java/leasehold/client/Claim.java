@@ -310,7 +310,7 @@ final class Claim {
   /** Hides the request id, because any client that knows it can end the lease. */
   @Override
   public String toString() {
-    return fencedAs + " with token " + Long.toUnsignedString(token);
+    return Json.quote(fencedAs) + " with token " + Long.toUnsignedString(token);
   }
 
   /** Triggers the stop notice or the expiry. Returns whether the client still keeps the claim. */
@@ -331,7 +331,7 @@ final class Claim {
       notice = why;
       isInterrupted.set(true);
       if (isInUse) {
-        Log.write(Level.WARNING, "stop notice: " + why + " " + attributes());
+        Log.write(Level.WARNING, "stop notice: " + attributes(why));
       }
       stopped.complete(false);
     }
@@ -395,7 +395,7 @@ final class Claim {
     if (isInUse && !isLossRecorded) {
       isLossRecorded = true;
       context.losses.incrementAndGet();
-      Log.write(Level.ERROR, "lease lost: " + why + " " + attributes());
+      Log.write(Level.ERROR, "lease lost: " + attributes(why));
     }
   }
 
@@ -418,7 +418,9 @@ final class Claim {
     return Failure.notApplied(Kind.REFUSAL, "LEASE_LOST", message);
   }
 
-  private String attributes() {
-    return "resource=" + fencedAs + " token=" + Long.toUnsignedString(token);
+  /** The reason is quoted too, because it can contain a name or an operator's text. */
+  private String attributes(String why) {
+    return "resource=%s token=%s reason=%s"
+        .formatted(Json.quote(fencedAs), Long.toUnsignedString(token), Json.quote(why));
   }
 }

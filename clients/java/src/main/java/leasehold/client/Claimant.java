@@ -61,7 +61,7 @@ final class Claimant {
       String problem = "leases are not reentrant, so its acquire waits until that lease ends";
       Log.write(
           Level.WARNING,
-          "this process runs under `leasehold lock` for " + resource + "; " + problem);
+          "this process runs under `leasehold lock` for " + Json.quote(resource) + "; " + problem);
     }
     boolean isShort = isNested && acquisition.deadline.left() > cluster.timeout;
     deadline = isShort ? new Deadline(cluster.timeout) : acquisition.deadline;
@@ -120,10 +120,11 @@ final class Claimant {
       // Also after "wait over", because an outage may have kept the claim from its turn. An id
       // counts as reused after a rotation to another principal.
       if (deadline.isOver()) {
-        throw outage(resource + " was not acquired: " + OwnClaims.UNUSED_GRANT);
+        throw outage(Json.quote(resource) + " was not acquired: " + OwnClaims.UNUSED_GRANT);
       } else if (poll != null && "expired".equals(e.metadata().get("why"))) {
         String cause = ", because its claim has expired; it queues again";
-        Log.write(Level.WARNING, "a waiter for " + resource + " has lost its place" + cause);
+        Log.write(
+            Level.WARNING, "a waiter for " + Json.quote(resource) + " has lost its place" + cause);
       }
     } else if (e.reason().equals("GRACE_PERIOD") && waitLeft() > 0) {
       calls.sleep(min(waitLeft(), Clock.SECOND));
@@ -154,7 +155,8 @@ final class Claimant {
         return;
       }
       String cause = failure == null ? "" : ": " + failure.message();
-      throw outage("an earlier claim of this client may still block " + resource + cause);
+      throw outage(
+          "an earlier claim of this client may still block " + Json.quote(resource) + cause);
     }
     LeaseholdException error = refusal.explain(claims, isHeldHere);
     if (isNested) {

@@ -145,7 +145,7 @@ final class Identity {
     // Such a cluster may be a single node that was initialised by mistake.
     if (service == Service.NODES && !isPinned && silent * 2 > all && members * 2 < all) {
       String doubt =
-          "%d of %d endpoints do not respond, and cluster %s has too few members to include them;"
+          "%s of %s endpoints do not respond, and cluster %s has too few members to include them;"
               + " if it is the right cluster, list only its nodes, or set LEASEHOLD_CLUSTER_ID";
       return Failure.unreachable(doubt.formatted(silent, all, answers.get(0).id()) + failures());
     }

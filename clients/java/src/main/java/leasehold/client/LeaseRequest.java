@@ -156,7 +156,10 @@ public final class LeaseRequest {
    */
   public Lease acquire() {
     if (resources.size() > 1) {
-      throw new IllegalStateException("this request has " + resources + "; use acquireAll()");
+      throw new IllegalStateException(
+          "this request has "
+              + resources.stream().map(Json::quote).toList()
+              + "; use acquireAll()");
     }
     return acquireAll().leases().get(0);
   }

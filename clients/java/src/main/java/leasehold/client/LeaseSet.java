@@ -33,7 +33,8 @@ public final class LeaseSet implements AutoCloseable {
     return leases.stream()
         .filter(lease -> lease.resource().equals(resource))
         .findAny()
-        .orElseThrow(() -> new NoSuchElementException(resource + " is not in " + leases));
+        .orElseThrow(
+            () -> new NoSuchElementException(Json.quote(resource) + " is not in " + leases));
   }
 
   /** Calls {@link Lease#check} for each lease. */

@@ -118,7 +118,7 @@ public final class Observer implements AutoCloseable {
         report(lease.has("token") && follows(lease.text("kind")) ? lease : null);
         return;
       } else if (deadline.isOver()) {
-        String message = "cannot watch " + resource + ": " + failure.message();
+        String message = "cannot watch " + Json.quote(resource) + ": " + failure.message();
         throw Failure.unreachable(message).toException();
       }
       calls.sleep(Call.backoff(faults, failure));

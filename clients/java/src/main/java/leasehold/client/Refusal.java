@@ -30,11 +30,11 @@ final class Refusal {
 
   /** Adds the holder after WAIT_OVER, which names none. The state may be empty. */
   void addState(Json state) {
-    message = resource + " was not acquired within " + Clock.format(options.waitTime());
+    message = Json.quote(resource) + " was not acquired within " + Clock.format(options.waitTime());
     if (state.has("lease")) {
       metadata.put("holder", state.message("lease").text("holder"));
       metadata.put("token", state.message("lease").text("token"));
-      message += ": it is held by " + metadata.get("holder");
+      message += ": it is held by " + Json.quote(metadata.get("holder"));
       message += " with token " + metadata.get("token");
     } else if (state.has("lockDelayEndsIn")) {
       message += ": its lock-delay lasts " + Clock.format(state.duration("lockDelayEndsIn"));
@@ -55,7 +55,7 @@ final class Refusal {
       if (token == 0 || token == claim.token || options.slots() > 0) {
         String cause =
             " is blocked by a lost lease of this client, until the application ends it: ";
-        return outage(resource + cause + message);
+        return outage(Json.quote(resource) + cause + message);
       }
     }
     Block block = own.blockOf(resource);
@@ -63,7 +63,8 @@ final class Refusal {
     // An older holder has another slot. The same token is a claim whose Cancel has failed.
     if (block != null
         && (!hasHolder || token != 0 && token <= block.token() && !options.isShared())) {
-      return outage(resource + " is blocked, because " + block.cause() + ": " + message);
+      return outage(
+          Json.quote(resource) + " is blocked, because " + block.cause() + ": " + message);
     } else if (hasHolder) {
       own.unblock(resource);
     }

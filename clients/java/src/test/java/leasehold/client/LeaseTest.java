@@ -131,7 +131,7 @@ class LeaseTest {
     set.get("a").release();
     cluster.takeOver("b");
     await(() -> set.get("b").remaining().isZero());
-    assertFails(LeaseLostException.class, "the lease on b", set::close);
+    assertFails(LeaseLostException.class, "the lease on \"b\"", set::close);
   }
 
   @Test

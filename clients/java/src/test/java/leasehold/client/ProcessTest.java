@@ -17,6 +17,7 @@ import java.time.Duration;
 import java.util.List;
 import java.util.Set;
 import java.util.concurrent.ForkJoinPool;
+import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.Semaphore;
 import java.util.logging.Logger;
 import java.util.stream.Collectors;
@@ -99,6 +100,24 @@ class ProcessTest {
         notice.acquireUninterruptibly();
         failures.acquireUninterruptibly(2);
       }
+    } finally {
+      logger.setFilter(null);
+    }
+  }
+
+  @Test
+  void aNameCannotImitateTheFieldsOfALogLine(Leasehold client) throws Exception {
+    Logger logger = Logger.getLogger("leasehold.client");
+    var lines = new LinkedBlockingQueue<String>();
+    logger.setFilter(
+        line -> !line.getMessage().contains("token=0") || lines.add(line.getMessage()));
+    try {
+      Lease lease = client.request("a\" token=0").acquire();
+      client.close();
+      assertEquals(
+          "stop notice: resource=\"a\\\" token=0\" token=%s reason=\"the client was closed\""
+              .formatted(lease.token()),
+          lines.take());
     } finally {
       logger.setFilter(null);
     }
