@@ -3,13 +3,22 @@ package leasehold.client;
 import java.nio.charset.StandardCharsets;
 import java.time.Duration;
 import java.util.Objects;
+import java.util.regex.Pattern;
 
 /** Validates the application's arguments. */
 final class Checks {
+  private static final Pattern PADDING =
+      Pattern.compile("\\A[\\p{IsWhite_Space}\\uFEFF]+|[\\p{IsWhite_Space}\\uFEFF]+\\z");
+
   private Checks() {}
 
   static IllegalArgumentException invalid(String field, Object got, String allowed) {
     return new IllegalArgumentException(field + " is " + got + "; allowed: " + allowed);
+  }
+
+  /** Unlike {@link String#strip}, it also removes no-break spaces and byte order marks. */
+  static String trim(String text) {
+    return PADDING.matcher(text).replaceAll("");
   }
 
   static String resource(String name) {
@@ -20,8 +29,21 @@ final class Checks {
     return text("the key", key, 1, 1_024);
   }
 
-  /** Also refuses unpaired surrogates, because UTF-8 would replace them, and merge two names. */
+  /**
+   * Checks a text of the application. It may come from a program argument that the JVM could not
+   * decode. Hosts with different locales would then hold different locks.
+   */
   static String text(String field, String text, int bytesMin, int bytesMax) {
+    exactText(field, text, bytesMin, bytesMax);
+    if (Environment.hasReplacement(text) && !Environment.ENCODING.equals(StandardCharsets.UTF_8)) {
+      String cause = ", with U+FFFD for bytes that are not " + Environment.ENCODING;
+      throw invalid(field, Json.quote(text) + cause, "the exact text; " + Environment.REMEDY);
+    }
+    return text;
+  }
+
+  /** Also refuses unpaired surrogates, because UTF-8 would replace them, and merge two names. */
+  static String exactText(String field, String text, int bytesMin, int bytesMax) {
     int bytes = Objects.requireNonNull(text, field).getBytes(StandardCharsets.UTF_8).length;
     boolean isPrintable =
         text.codePoints()

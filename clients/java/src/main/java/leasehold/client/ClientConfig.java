@@ -2,8 +2,10 @@ package leasehold.client;
 
 import java.nio.file.Path;
 import java.time.Duration;
+import java.util.Arrays;
 import java.util.List;
 import java.util.Map;
+import java.util.function.UnaryOperator;
 
 /**
  * The settings of a {@link Leasehold} or a {@link Store}. Both copy them when they are created.
@@ -19,29 +21,27 @@ public final class ClientConfig {
   String clusterId = "";
   String holder;
   long timeout = 10 * Clock.SECOND;
-  String ca = "";
-  String certificate = "";
-  String key = "";
-  String bearerFile = "";
+
+  // A path is null unless it is set.
+  String ca;
+  String certificate;
+  String key;
+  String bearerFile;
 
   /** Creates the default settings, which have no addresses, and ignore the environment. */
   public ClientConfig() {}
 
-  /** Reads the {@code LEASEHOLD_*} variables that the methods of this class name. */
+  /**
+   * Reads the {@code LEASEHOLD_*} variables that the methods of this class name, and trims them. A
+   * client refuses the variable of a file if it is set but empty.
+   */
   public static ClientConfig fromEnv() {
-    return fromEnv(System.getenv());
+    return read(Environment::text, Environment::path);
   }
 
   /** Like {@link #fromEnv()}, with these variables in place of the environment. */
   public static ClientConfig fromEnv(Map<String, String> variables) {
-    var config = new ClientConfig();
-    config.endpoints = split(variables.getOrDefault("LEASEHOLD_ENDPOINTS", ""));
-    config.stores = split(variables.getOrDefault("LEASEHOLD_STORE", ""));
-    config.ca = variables.getOrDefault("LEASEHOLD_CA", "");
-    config.certificate = variables.getOrDefault("LEASEHOLD_CERT", "");
-    config.key = variables.getOrDefault("LEASEHOLD_KEY", "");
-    config.bearerFile = variables.getOrDefault("LEASEHOLD_BEARER_FILE", "");
-    return config.clusterId(variables.getOrDefault("LEASEHOLD_CLUSTER_ID", "").strip());
+    return read(name -> variables.getOrDefault(name, ""), variables::get);
   }
 
   /**
@@ -66,10 +66,11 @@ public final class ClientConfig {
    * report, and follows a restored cluster once it has no lease.
    */
   public ClientConfig clusterId(String id) {
-    if (!id.matches("[!-~]{0,256}")) {
+    String trimmed = Checks.trim(id);
+    if (!trimmed.matches("[!-~]{0,256}")) {
       throw Checks.invalid("the cluster id", Json.quote(id), "the id in `leasehold status`");
     }
-    clusterId = id;
+    clusterId = trimmed;
     return this;
   }
 
@@ -98,7 +99,7 @@ public final class ClientConfig {
   }
 
   /**
-   * Sets the PEM files of the client certificate and of its unencrypted PKCS#8 key ({@code
+   * Sets the PEM files of the client certificate and of its unencrypted key ({@code
    * LEASEHOLD_CERT}, {@code LEASEHOLD_KEY}). It needs {@link #ca}.
    */
   public ClientConfig certificate(Path certificateFile, Path keyFile) {
@@ -113,7 +114,23 @@ public final class ClientConfig {
     return this;
   }
 
+  private static ClientConfig read(UnaryOperator<String> texts, UnaryOperator<String> paths) {
+    var path = paths.andThen(value -> value == null ? null : Checks.trim(value));
+    var config = new ClientConfig();
+    config.ca = path.apply("LEASEHOLD_CA");
+    config.certificate = path.apply("LEASEHOLD_CERT");
+    config.key = path.apply("LEASEHOLD_KEY");
+    config.bearerFile = path.apply("LEASEHOLD_BEARER_FILE");
+    return config
+        .endpoints(texts.apply("LEASEHOLD_ENDPOINTS"))
+        .stores(texts.apply("LEASEHOLD_STORE"))
+        .clusterId(texts.apply("LEASEHOLD_CLUSTER_ID"));
+  }
+
   private static List<String> split(String addresses) {
-    return addresses.isBlank() ? List.of() : List.of(addresses.split(","));
+    return Arrays.stream(addresses.split(","))
+        .map(Checks::trim)
+        .filter(it -> !it.isEmpty())
+        .toList();
   }
 }

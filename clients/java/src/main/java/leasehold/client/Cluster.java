@@ -54,13 +54,7 @@ final class Cluster {
   static Cluster of(Service service, ClientConfig config) {
     var credentials = new Credentials(config);
     List<String> texts = service == Service.NODES ? config.endpoints : config.stores;
-    if (texts.isEmpty() || texts.size() > 64) {
-      String allowed = "1 to 64; set " + service.variable + "=host:port";
-      throw Checks.invalid("the number of addresses", texts.size(), allowed);
-    } else if (String.join("", texts).contains("@")) {
-      throw Checks.invalid("an endpoint", "a URL with a user name or password", "host:port");
-    }
-    var addresses = texts.stream().map(text -> Address.parse(text, credentials.usesTls())).toList();
+    var addresses = Address.parseAll(service.variable, texts, credentials.usesTls());
     String id = service == Service.NODES ? config.clusterId : "";
     return new Cluster(service, addresses, credentials, id, config.timeout);
   }

@@ -18,10 +18,7 @@ import java.util.List;
 import java.util.Locale;
 import java.util.function.Consumer;
 import java.util.regex.Pattern;
-import javax.net.ssl.SNIHostName;
 import javax.net.ssl.SSLContext;
-import javax.net.ssl.SSLParameters;
-import javax.net.ssl.SSLSocket;
 
 /**
  * A blocking HTTP/1.1 connection for POST requests. One thread uses it, and any thread may close
@@ -67,7 +64,8 @@ final class Connection {
 
   /** Prepares the connection for requests, after {@link #connect}. */
   void open(boolean usesTls) throws IOException {
-    Socket socket = usesTls ? shakeHands(channel.socket()) : channel.socket();
+    Socket socket =
+        usesTls ? Tls.shakeHands(tls, channel.socket(), endpoint.address) : channel.socket();
     input = new BufferedInputStream(socket.getInputStream(), BUFFER_BYTES);
     output = socket.getOutputStream();
   }
@@ -128,21 +126,6 @@ final class Connection {
     } catch (IOException e) {
       Log.write(Level.DEBUG, "cannot close the connection to " + endpoint, e);
     }
-  }
-
-  private Socket shakeHands(Socket plain) throws IOException {
-    Address address = endpoint.address;
-    String host = address.host().replaceAll("^\\[|]$|\\.$", "");
-    var socket = (SSLSocket) tls.getSocketFactory().createSocket(plain, host, address.port(), true);
-    SSLParameters parameters = socket.getSSLParameters();
-    parameters.setEndpointIdentificationAlgorithm("HTTPS");
-    parameters.setApplicationProtocols(new String[] {"http/1.1"});
-    if (address.isName()) {
-      parameters.setServerNames(List.of(new SNIHostName(host)));
-    }
-    socket.setSSLParameters(parameters);
-    socket.startHandshake();
-    return socket;
   }
 
   private int readHead() throws IOException {

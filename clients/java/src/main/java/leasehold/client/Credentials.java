@@ -30,10 +30,10 @@ final class Credentials {
   private boolean hasWarned;
 
   Credentials(ClientConfig config) {
-    ca = config.ca;
-    certificate = config.certificate;
-    key = config.key;
-    bearerFile = config.bearerFile;
+    ca = checkPath("LEASEHOLD_CA", config.ca);
+    certificate = checkPath("LEASEHOLD_CERT", config.certificate);
+    key = checkPath("LEASEHOLD_KEY", config.key);
+    bearerFile = checkPath("LEASEHOLD_BEARER_FILE", config.bearerFile);
     if (certificate.isEmpty() != key.isEmpty()) {
       throw new IllegalArgumentException("LEASEHOLD_CERT and LEASEHOLD_KEY must be set together");
     } else if (!usesTls() && !(certificate + bearerFile).isEmpty()) {
@@ -98,18 +98,44 @@ final class Credentials {
             read("LEASEHOLD_CERT", certificate),
             read("LEASEHOLD_KEY", key));
     if (!contents.equals(tlsContents)) {
-      tls = Pem.context(contents.get(0), contents.get(1), contents.get(2));
+      tls =
+          Tls.context(
+              pem("LEASEHOLD_CA", ca, contents.get(0)),
+              pem("LEASEHOLD_CERT", certificate, contents.get(1)),
+              pem("LEASEHOLD_KEY", key, contents.get(2)));
       tlsContents = contents;
     }
   }
 
   private void loadBearer() {
-    String content = read("LEASEHOLD_BEARER_FILE", bearerFile);
-    if (content != null && !content.strip().matches("[!-~]+")) {
-      throw new IllegalArgumentException(
-          bearerFile + " has no bearer token; allowed: one word of ASCII");
+    if (bearerFile.isEmpty()) {
+      return;
     }
-    bearer = content == null ? "" : content.strip();
+    String token = Checks.trim(read("LEASEHOLD_BEARER_FILE", bearerFile));
+    if (!token.matches("[ -~]+")) {
+      throw Checks.invalid(
+          "LEASEHOLD_BEARER_FILE " + Json.quote(bearerFile),
+          token.isEmpty() ? "empty" : "not a bearer token",
+          "one line of printable ASCII, saved as UTF-8");
+    }
+    bearer = token;
+  }
+
+  /** Returns "" for a path that is not set. An empty path must not turn TLS off. */
+  private static String checkPath(String setting, String path) {
+    if (path == null) {
+      return "";
+    } else if (Checks.trim(path).isEmpty()) {
+      throw Checks.invalid(setting, "empty", "the path of a file; unset it to use none");
+    } else if (!Environment.ENCODING.newEncoder().canEncode(path)) {
+      String got = "a path that Java cannot open in the encoding " + Environment.ENCODING;
+      throw Checks.invalid(setting, got, "ASCII, or " + Environment.REMEDY);
+    }
+    return path;
+  }
+
+  private static Pem pem(String setting, String path, String text) {
+    return text == null ? null : new Pem(setting + " " + Json.quote(path), text);
   }
 
   /** The error shows the path only if it cannot be a secret, which is often given by mistake. */
@@ -118,7 +144,7 @@ final class Credentials {
       return null;
     }
     try (var file = new FileInputStream(path)) {
-      return new String(file.readAllBytes(), StandardCharsets.ISO_8859_1);
+      return new String(file.readAllBytes(), StandardCharsets.UTF_8);
     } catch (IOException e) {
       File parent = new File(path).getParentFile();
       boolean isInDirectory = parent != null && parent.getParent() != null && parent.isDirectory();

@@ -1,5 +1,6 @@
 package leasehold.client;
 
+import java.math.BigInteger;
 import java.util.Map;
 
 /**
@@ -20,7 +21,7 @@ public final class Grant {
     if (!proof.matches("([0-9a-fA-F]{2})*")) {
       throw Checks.invalid("the proof", "not hex", "hex digits, as Lease.grant() sets them");
     }
-    this.fencedAs = Checks.resource(fencedAs);
+    this.fencedAs = Checks.exactText("the resource", fencedAs, 1, 256);
     this.token = token;
     this.clusterId = clusterId;
     this.proof = proof;
@@ -28,26 +29,31 @@ public final class Grant {
   }
 
   /**
-   * Returns the grant of the {@code leasehold lock} that runs this process.
+   * Returns the grant of the {@code leasehold lock} that runs this process. It reads the name as
+   * UTF-8, whatever the locale is.
    *
-   * @throws IllegalArgumentException without {@code LEASEHOLD_RESOURCE} or {@code LEASEHOLD_TOKEN}
+   * @throws IllegalArgumentException without {@code LEASEHOLD_RESOURCE} or {@code LEASEHOLD_TOKEN},
+   *     or if the exact name is not available
    */
   public static Grant fromEnv() {
-    Map<String, String> variables = System.getenv();
-    String resource = variables.getOrDefault("LEASEHOLD_RESOURCE", "");
+    return fromEnv(Environment.text("LEASEHOLD_RESOURCE"), Environment.text("LEASEHOLD_FENCED_AS"));
+  }
+
+  /** Takes the values of the two variables with names, and reads the others. */
+  static Grant fromEnv(String resource, String fencedAs) {
     if (resource.isEmpty()) {
       throw Checks.invalid(
           "LEASEHOLD_RESOURCE", "empty", "a resource; run this program under `leasehold lock`");
     }
-    // For another resource, these two variables come from an outer `leasehold lock`.
-    String fencedAs = variables.getOrDefault("LEASEHOLD_FENCED_AS", "");
+    Checks.exactText("LEASEHOLD_RESOURCE", resource, 1, 256);
+    // For another resource, the fenced name and the kind come from an outer `leasehold lock`.
     boolean isOwn = fencedAs.replaceFirst("#[0-9]+$", "").equals(resource);
     return new Grant(
         isOwn ? fencedAs : resource,
-        token("LEASEHOLD_TOKEN", variables.getOrDefault("LEASEHOLD_TOKEN", "")),
-        variables.getOrDefault("LEASEHOLD_CLUSTER_ID", ""),
-        variables.getOrDefault("LEASEHOLD_PROOF", ""),
-        isOwn && "shared".equals(variables.get("LEASEHOLD_KIND")));
+        token("LEASEHOLD_TOKEN", trimmed("LEASEHOLD_TOKEN")),
+        trimmed("LEASEHOLD_CLUSTER_ID"),
+        trimmed("LEASEHOLD_PROOF"),
+        isOwn && trimmed("LEASEHOLD_KIND").equals("shared"));
   }
 
   /**
@@ -63,18 +69,21 @@ public final class Grant {
       throw Checks.invalid("the grant", "not a flat JSON object", "the text of Grant.toJson()");
     }
     return new Grant(
-        fields.getOrDefault("fenced_as", ""),
+        Checks.resource(fields.getOrDefault("fenced_as", "")),
         token("the token", fields.getOrDefault("token", "")),
         fields.getOrDefault("cluster_id", ""),
         fields.getOrDefault("proof", ""),
         "true".equals(fields.get("shared")));
   }
 
-  /** Returns the grant as a JSON object. Keep it out of logs, because it allows writes. */
+  /**
+   * Returns the grant as a JSON object in ASCII, so that no locale changes it on its way. Keep it
+   * out of logs, because it allows writes.
+   */
   public String toJson() {
     return "{\"fenced_as\":%s,\"token\":%s,\"cluster_id\":%s,\"proof\":\"%s\",\"shared\":%s}"
         .formatted(
-            Json.quote(fencedAs),
+            Json.quoteInAscii(fencedAs),
             Long.toUnsignedString(token),
             Json.quote(clusterId),
             proof,
@@ -99,13 +108,17 @@ public final class Grant {
   /** Returns the resource and the token, but not the proof. */
   @Override
   public String toString() {
-    return fencedAs + " with token " + Long.toUnsignedString(token);
+    return Json.quote(fencedAs) + " with token " + Long.toUnsignedString(token);
+  }
+
+  private static String trimmed(String variable) {
+    return Checks.trim(Environment.text(variable));
   }
 
   /** The error does not show the value, because it may be a bearer token. */
   private static long token(String field, String digits) {
-    if (!digits.matches("[1-9][0-9]{0,18}")) {
-      throw Checks.invalid(field, "not a positive number", "a fencing token");
+    if (!digits.matches("0*[1-9][0-9]{0,19}") || new BigInteger(digits).bitLength() > Long.SIZE) {
+      throw Checks.invalid(field, "not a fencing token", "a decimal number from 1 to 2^64 - 1");
     }
     return Long.parseUnsignedLong(digits);
   }

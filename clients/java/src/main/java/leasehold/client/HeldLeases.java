@@ -15,7 +15,7 @@ final class HeldLeases {
   private static final Map<String, Set<Claim>> BY_FENCED_NAME = new HashMap<>();
 
   /** The grants of the {@code leasehold lock} processes that enclose this one, by name. */
-  private static final Map<String, Grant> INHERITED = inherit();
+  private static volatile Map<String, Grant> inherited;
 
   private HeldLeases() {}
 
@@ -37,23 +37,34 @@ final class HeldLeases {
             .map(Claim::grant)
             .collect(toMap(grant -> grant.clusterId, grant -> grant, newest));
     return byCluster.isEmpty() && runsUnderLock(fencedAs)
-        ? List.of(INHERITED.get(fencedAs))
+        ? List.of(inherited().get(fencedAs))
         : List.copyOf(byCluster.values());
   }
 
   static boolean runsUnderLock(String fencedAs) {
-    return INHERITED.containsKey(fencedAs);
+    return inherited().containsKey(fencedAs);
   }
 
   private static synchronized List<Claim> claims(String fencedAs) {
     return List.copyOf(BY_FENCED_NAME.getOrDefault(fencedAs, Set.of()));
   }
 
+  private static Map<String, Grant> inherited() {
+    if (inherited == null) {
+      inherited = inherit();
+    }
+    return inherited;
+  }
+
+  /** Throws if the exact names are not available, because the reads would lose their fencing. */
   private static Map<String, Grant> inherit() {
+    String resource = Environment.text("LEASEHOLD_RESOURCE");
+    String fencedAs = Environment.text("LEASEHOLD_FENCED_AS");
+    String enclosing = Environment.text("LEASEHOLD_ENCLOSING");
     try {
-      Grant innermost = Grant.fromEnv();
+      Grant innermost = Grant.fromEnv(resource, fencedAs);
       var grants = new HashMap<String, Grant>();
-      for (String item : System.getenv().getOrDefault("LEASEHOLD_ENCLOSING", "").split("\t")) {
+      for (String item : enclosing.split("\t")) {
         // The fields are SESSION:REQUEST_ID:TOKEN:KIND:PROOF:FENCED_AS. Inner locks come last.
         String[] fields = item.split(":", 6);
         if (fields.length == 6) {

@@ -9,6 +9,7 @@ import java.math.BigDecimal;
 import java.nio.charset.StandardCharsets;
 import java.util.ArrayList;
 import java.util.HashMap;
+import java.util.HexFormat;
 import java.util.List;
 import java.util.Map;
 
@@ -25,6 +26,14 @@ record Json(JsonObject fields) {
 
   static String quote(String text) {
     return new JsonPrimitive(text).toString();
+  }
+
+  static String quoteInAscii(String text) {
+    var ascii = new StringBuilder();
+    for (char unit : quote(text).toCharArray()) {
+      ascii.append(unit < 0x80 ? unit : "\\u" + HexFormat.of().toHexDigits(unit));
+    }
+    return ascii.toString();
   }
 
   /** Sets a field to a string, a boolean, a number, a message or a list of these. */

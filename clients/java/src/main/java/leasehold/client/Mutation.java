@@ -27,6 +27,12 @@ public final class Mutation {
 
   /** Returns a mutation that sets a value to a text in UTF-8. */
   public static Mutation put(String key, String text) {
+    if (!StandardCharsets.UTF_8.newEncoder().canEncode(text)) {
+      throw Checks.invalid(
+          "the value",
+          "a text with an unpaired surrogate",
+          "a text that UTF-8 can encode, or bytes");
+    }
     return put(key, text.getBytes(StandardCharsets.UTF_8));
   }
 

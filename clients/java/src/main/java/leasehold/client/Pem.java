@@ -1,151 +1,133 @@
 package leasehold.client;
 
+import static java.util.stream.Collectors.joining;
+
 import java.io.ByteArrayInputStream;
-import java.io.IOException;
-import java.net.Socket;
-import java.nio.charset.StandardCharsets;
 import java.security.GeneralSecurityException;
-import java.security.KeyFactory;
-import java.security.KeyStore;
-import java.security.Principal;
 import java.security.PrivateKey;
-import java.security.Signature;
-import java.security.cert.CertificateException;
+import java.security.PublicKey;
 import java.security.cert.CertificateFactory;
 import java.security.cert.X509Certificate;
-import java.security.spec.PKCS8EncodedKeySpec;
+import java.util.ArrayList;
+import java.util.Arrays;
 import java.util.Base64;
+import java.util.List;
+import java.util.regex.Matcher;
 import java.util.regex.Pattern;
-import javax.net.ssl.KeyManager;
-import javax.net.ssl.SSLContext;
-import javax.net.ssl.TrustManager;
-import javax.net.ssl.TrustManagerFactory;
-import javax.net.ssl.X509ExtendedKeyManager;
 
-/** Builds TLS settings from the contents of PEM files. */
+/** A PEM file. It is read whole or refused, because a missing CA would fail only much later. */
 final class Pem {
-  private static final Pattern PKCS8 = Pattern.compile("-----BEGIN PRIVATE KEY-----([^-]+)-");
-  private static final Pattern CERTIFICATE =
-      Pattern.compile("-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----");
+  private static final String BEGIN = "-----BEGIN ";
+  private static final Pattern BLOCK =
+      Pattern.compile(BEGIN + "([A-Z0-9 .#]{1,40})-----\n(.*?)-----END \\1-----", Pattern.DOTALL);
 
-  private Pem() {}
+  private record Key(byte[] der, boolean isPkcs8) {}
 
-  /** A null argument stands for a file that is not configured. */
-  static SSLContext context(String ca, String certificate, String key) {
-    try {
-      var keys = certificate == null ? null : new KeyManager[] {identity(certificate, key)};
-      SSLContext context = SSLContext.getInstance("TLS");
-      // Without a CA, the context is not used. Null would load the system's CAs, which is slow.
-      context.init(keys, ca == null ? new TrustManager[0] : trust(ca), null);
-      return context;
-    } catch (GeneralSecurityException | IOException e) {
-      throw new IllegalArgumentException("cannot use the TLS files: " + e, e);
-    }
-  }
+  private final String name;
+  private final List<X509Certificate> certificates = new ArrayList<>();
+  private final List<Key> keys = new ArrayList<>();
 
-  private static TrustManager[] trust(String ca) throws GeneralSecurityException, IOException {
-    KeyStore roots = KeyStore.getInstance(KeyStore.getDefaultType());
-    roots.load(null, null);
-    for (X509Certificate root : certificates("LEASEHOLD_CA", ca)) {
-      roots.setCertificateEntry("ca" + roots.size(), root);
-    }
-    var factory = TrustManagerFactory.getInstance(TrustManagerFactory.getDefaultAlgorithm());
-    factory.init(roots);
-    return factory.getTrustManagers();
-  }
-
-  private static X509Certificate[] certificates(String setting, String pem) {
-    var blocks = CERTIFICATE.matcher(pem).results().map(block -> block.group()).toList();
-    var input = String.join("\n", blocks).getBytes(StandardCharsets.US_ASCII);
-    if (blocks.isEmpty()) {
-      throw Checks.invalid(setting, "a file without a certificate", "a PEM file");
-    }
-    try {
-      return CertificateFactory.getInstance("X.509")
-          .generateCertificates(new ByteArrayInputStream(input))
-          .toArray(new X509Certificate[0]);
-    } catch (CertificateException e) {
-      throw Checks.invalid(setting, "a damaged certificate (" + e.getMessage() + ")", "a PEM file");
-    }
-  }
-
-  private static Identity identity(String certificate, String pem) throws GeneralSecurityException {
-    X509Certificate[] chain = certificates("LEASEHOLD_CERT", certificate);
-    var block = PKCS8.matcher(pem);
-    if (!block.find()) {
+  /** {@code name} stands for the file in errors. They never show its contents. */
+  Pem(String name, String text) {
+    this.name = name;
+    if (text.contains("\0")) {
       throw Checks.invalid(
-          "LEASEHOLD_KEY",
-          "a file without \"BEGIN PRIVATE KEY\"",
-          "an unencrypted PKCS#8 key; convert it with `openssl pkcs8 -topk8 -nocrypt`, or set"
-              + " `privateKey.encoding: PKCS8` in cert-manager");
+          name,
+          "binary or UTF-16",
+          "PEM in UTF-8; save it as UTF-8, or convert DER and PKCS#12 with openssl");
     }
-    String algorithm = chain[0].getPublicKey().getAlgorithm();
-    Signature proof =
-        Signature.getInstance(
-            switch (algorithm) {
-              case "EC" -> "SHA256withECDSA";
-              case "RSA" -> "SHA256withRSA";
-              default -> algorithm;
-            });
-    var mismatch = Checks.invalid("LEASEHOLD_KEY", "another key", "the key of LEASEHOLD_CERT");
-    try {
-      var encoded = new PKCS8EncodedKeySpec(Base64.getMimeDecoder().decode(block.group(1)));
-      PrivateKey key = KeyFactory.getInstance(algorithm).generatePrivate(encoded);
-      proof.initSign(key);
-      proof.update((byte) 0);
-      byte[] signature = proof.sign();
-      proof.initVerify(chain[0].getPublicKey());
-      proof.update((byte) 0);
-      if (proof.verify(signature)) {
-        return new Identity(chain, key);
-      }
-    } catch (GeneralSecurityException e) {
-      mismatch.initCause(e);
+    String[] parts = text.split(BEGIN, -1);
+    if (parts.length != text.split("-----END ", -1).length) {
+      throw damaged();
     }
-    throw mismatch;
+    for (int i = 1; i < parts.length; i++) {
+      add(BEGIN + parts[i].lines().map(Checks::trim).collect(joining("\n")));
+    }
   }
 
-  /**
-   * Always presents its certificate. The JDK's key managers withhold the certificate of a CA that
-   * the server does not know, so the client would be anonymous without an error.
-   */
-  private static final class Identity extends X509ExtendedKeyManager {
-    private final X509Certificate[] chain;
-    private final PrivateKey key;
-
-    Identity(X509Certificate[] chain, PrivateKey key) {
-      this.chain = chain;
-      this.key = key;
+  /** Returns at least one certificate. */
+  X509Certificate[] certificates() {
+    if (certificates.isEmpty()) {
+      throw Checks.invalid(name, "a file without a certificate", "PEM with BEGIN CERTIFICATE");
     }
+    return certificates.toArray(new X509Certificate[0]);
+  }
 
-    @Override
-    public String chooseClientAlias(String[] types, Principal[] issuers, Socket socket) {
-      return "client";
+  /** Returns the only key, which must belong to the public key. */
+  PrivateKey privateKey(PublicKey publicKey) {
+    if (keys.size() != 1) {
+      throw Checks.invalid(name, "a file with " + keys.size() + " keys", "one private key in PEM");
     }
+    Key key = keys.get(0);
+    try {
+      return PrivateKeys.decode(
+          key.isPkcs8 ? key.der : PrivateKeys.toPkcs8(key.der, publicKey), publicKey);
+    } catch (GeneralSecurityException e) {
+      var error =
+          Checks.invalid(
+              name,
+              "a key that does not match the certificate, or is damaged",
+              "the PEM key of the first certificate in LEASEHOLD_CERT");
+      error.initCause(e);
+      throw error;
+    }
+  }
 
-    @Override
-    public X509Certificate[] getCertificateChain(String alias) {
-      return chain.clone();
+  /** Adds the block at the start of the text. */
+  private void add(String text) {
+    Matcher block = BLOCK.matcher(text);
+    if (!block.lookingAt()) {
+      throw damaged();
     }
+    String label = block.group(1);
+    String body = block.group(2);
+    if (label.equals("ENCRYPTED PRIVATE KEY") || body.contains("Proc-Type: 4,ENCRYPTED")) {
+      throw Checks.invalid(
+          name,
+          "a file with an encrypted key (" + label + ")",
+          "PEM without a password; decrypt it with `openssl pkey -in OLD -out NEW`");
+    }
+    switch (label) {
+      case "CERTIFICATE" -> certificates.add(certificate(decode(body)));
+      case "PRIVATE KEY" -> keys.add(new Key(decode(body), true));
+      case "RSA PRIVATE KEY", "EC PRIVATE KEY" -> keys.add(new Key(decode(body), false));
+      case "EC PARAMETERS" -> decode(body); // The certificate names the curve too.
+      default ->
+          throw Checks.invalid(
+              name,
+              "a file with a block of the kind " + label,
+              "PEM certificates and private keys; remove the block, or convert it with openssl");
+    }
+  }
 
-    @Override
-    public PrivateKey getPrivateKey(String alias) {
-      return key;
+  private byte[] decode(String body) {
+    try {
+      return Base64.getDecoder().decode(body.replace("\n", ""));
+    } catch (IllegalArgumentException e) {
+      throw damaged();
     }
+  }
 
-    @Override
-    public String chooseServerAlias(String type, Principal[] issuers, Socket socket) {
-      return null;
+  private X509Certificate certificate(byte[] der) {
+    try {
+      var factory = CertificateFactory.getInstance("X.509");
+      var certificate = factory.generateCertificate(new ByteArrayInputStream(der));
+      // The parser ignores what follows the first certificate.
+      if (Arrays.equals(certificate.getEncoded(), der)) {
+        return (X509Certificate) certificate;
+      }
+      throw damaged();
+    } catch (GeneralSecurityException e) {
+      var error = damaged();
+      error.initCause(e);
+      throw error;
     }
+  }
 
-    @Override
-    public String[] getClientAliases(String type, Principal[] issuers) {
-      return null;
-    }
-
-    @Override
-    public String[] getServerAliases(String type, Principal[] issuers) {
-      return null;
-    }
+  private IllegalArgumentException damaged() {
+    return Checks.invalid(
+        name,
+        "truncated or damaged",
+        "PEM whose blocks are complete, and have real line breaks; copy the file again");
   }
 }

@@ -1,9 +1,10 @@
 package leasehold.client;
 
-import static leasehold.client.Support.BINARY;
 import static leasehold.client.Support.HOUR;
 import static leasehold.client.Support.assertFails;
+import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.nio.file.Path;
 import java.time.Duration;
@@ -11,7 +12,6 @@ import java.util.List;
 import java.util.Map;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.function.Executable;
-import org.junit.jupiter.api.io.TempDir;
 
 /** No server listens at the address, so each error must come before the first request. */
 class ArgumentsTest {
@@ -46,37 +46,46 @@ class ArgumentsTest {
   void aBadSettingIsRefusedWithoutShowingASecret() {
     assertInvalid("set LEASEHOLD_ENDPOINTS", () -> new Leasehold(new ClientConfig()));
     assertInvalid("set LEASEHOLD_STORE", () -> new Store(config()));
-    for (String address :
-        List.of("host", "host:0", "host:65536", "https://host:1", "a:1/b", "a_b:1")) {
-      assertInvalid(
-          address + "\"; allowed: host:port", () -> new Leasehold(config().endpoints(address)));
-    }
-    new Leasehold(config().endpoints("http://host:1/", " [::1]:2")).close();
-    for (String address : List.of("user:secret,x@host:1", "host:1?token=secret")) {
-      assertFalse(
-          assertInvalid("host:port", () -> new Leasehold(config().endpoints(address)))
-              .contains("secret"));
-    }
+    assertInvalid("comma", () -> new Leasehold(config().endpoints("a:1 b:2")));
+    String error =
+        assertInvalid("host:port", () -> new Leasehold(config().endpoints("user:secret,x@host:1")));
+    assertFalse(error.contains("secret"));
     assertInvalid("needs TLS", () -> new Leasehold(config().bearerFile(Path.of("token"))));
   }
 
   @Test
-  void aKeyThatJavaCannotUseIsRefusedWithTheRemedy(@TempDir Path parent) throws Exception {
-    Path certs = parent.resolve("certs");
-    Path key = certs.resolve("worker.key");
-    Path old = certs.resolve("traditional.key");
-    Support.run(Map.of(), BINARY, "certs", certs.toString(), "--client", "worker");
-    Support.run(
-        Map.of(), "openssl", "pkey", "-traditional", "-in", key.toString(), "-out", old.toString());
-    ClientConfig config = config().ca(certs.resolve("ca.pem"));
-    Path certificate = certs.resolve("worker.pem");
+  void theBuilderTrimsAndSplitsAsTheVariablesDo() {
+    var config = config().endpoints("\uFEFFa:1, b:2,", "", "c:3\r").clusterId("\u00a0id\r\n");
+    assertEquals(List.of("a:1", "b:2", "c:3"), config.endpoints);
+    assertEquals("id", config.clusterId);
+  }
 
-    new Leasehold(config.certificate(certificate, key)).close();
+  @Test
+  void anEmptyPathDoesNotTurnTlsOff() {
+    Path empty = Path.of("");
+    assertInvalid("LEASEHOLD_CA is empty", () -> new Leasehold(config().ca(empty)));
     assertInvalid(
-        "privateKey.encoding: PKCS8", () -> new Leasehold(config.certificate(certificate, old)));
+        "LEASEHOLD_CERT is empty", () -> new Leasehold(config().certificate(empty, empty)));
     assertInvalid(
-        "another key",
-        () -> new Leasehold(config.certificate(certificate, certs.resolve("server.key"))));
-    assertInvalid("LEASEHOLD_CA is a file without", () -> new Leasehold(config().ca(key)));
+        "LEASEHOLD_BEARER_FILE is empty", () -> new Leasehold(config().bearerFile(empty)));
+    var fromMap = ClientConfig.fromEnv(Map.of("LEASEHOLD_STORE", "a:1", "LEASEHOLD_CA", "\r"));
+    assertInvalid("LEASEHOLD_CA is empty", () -> new Store(fromMap));
+  }
+
+  @Test
+  void anUnpairedSurrogateIsNeverReplaced() {
+    String half = "a\uD83D";
+    assertInvalid("the value", () -> Mutation.put("k", half));
+    assertInvalid("the key", () -> Mutation.delete(half));
+    assertInvalid("holder", () -> config().holder(half));
+    assertInvalid("the note", () -> new Leasehold(config()).request("a").note(half));
+    assertInvalid("the resource", () -> Grant.fromJson("{\"fenced_as\":\"\\ud83d\",\"token\":1}"));
+  }
+
+  @Test
+  void aGrantTravelsInAscii() {
+    String json = new Grant("z\u00fcrich/\uD83D\uDE00", 7, "", "", false).toJson();
+    assertTrue(json.contains("\"z\\u00fcrich/\\ud83d\\ude00\""), json);
+    assertEquals("z\u00fcrich/\uD83D\uDE00", Grant.fromJson(json).fencedAs());
   }
 }

@@ -8,6 +8,7 @@ import com.google.gson.JsonParser;
 import java.io.BufferedReader;
 import java.io.IOException;
 import java.io.InputStreamReader;
+import java.io.PrintStream;
 import java.time.Duration;
 import java.util.Map;
 import java.util.Optional;
@@ -38,6 +39,8 @@ final class Driver {
   private final ExecutorService threads = Executors.newCachedThreadPool();
 
   public static void main(String[] arguments) throws IOException {
+    System.setOut(new PrintStream(System.out, true, UTF_8));
+    System.setErr(new PrintStream(System.err, true, UTF_8));
     LOGGER.setUseParentHandlers(false);
     LOGGER.addHandler(
         new Handler() {
@@ -135,6 +138,8 @@ final class Driver {
           default -> data.delete(request.text("key"));
         }
       }
+      case "put_inherited" ->
+          store.fenced(Grant.fromEnv()).put(request.text("key"), request.text("value"));
       case "observe" -> threads.execute(() -> observe(id, request.text("resource")));
       case "stats" -> {
         Stats stats = client.stats();

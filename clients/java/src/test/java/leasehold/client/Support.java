@@ -44,9 +44,13 @@ final class Support {
   /** Runs a command that must succeed, and returns its output. */
   static String run(Map<String, String> variables, String... command)
       throws IOException, InterruptedException {
-    var builder = new ProcessBuilder(command).redirectErrorStream(true);
+    var builder = new ProcessBuilder(command);
     builder.environment().putAll(variables);
-    Process process = builder.start();
+    return run(builder);
+  }
+
+  static String run(ProcessBuilder builder) throws IOException, InterruptedException {
+    Process process = builder.redirectErrorStream(true).start();
     var output = new String(process.getInputStream().readAllBytes(), UTF_8);
     assertEquals(0, process.waitFor(), output);
     return output;

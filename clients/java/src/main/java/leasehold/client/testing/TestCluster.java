@@ -43,8 +43,8 @@ public final class TestCluster implements AutoCloseable {
   private final Store store;
 
   private TestCluster(Path log) throws IOException {
-    var dev = command(List.of("dev", "--nodes", "1", "--", "/bin/sh", "-c", SCRIPT));
-    servers = dev.redirectError(log.toFile()).start();
+    var dev = new ProcessBuilder(BINARY, "dev", "--nodes", "1", "--", "/bin/sh", "-c", SCRIPT);
+    servers = withoutSettings(dev).redirectError(log.toFile()).start();
     String addresses = servers.inputReader(UTF_8).readLine();
     if (addresses == null) {
       throw new IOException("`leasehold dev` has failed: " + Files.readString(log));
@@ -87,9 +87,21 @@ public final class TestCluster implements AutoCloseable {
     return ClientConfig.fromEnv(environment());
   }
 
-  /** Returns the variables that connect a child process to this cluster. */
+  /**
+   * Returns the variables with this cluster's addresses. For a child process, see {@link #command}.
+   */
   public Map<String, String> environment() {
     return Map.of("LEASEHOLD_ENDPOINTS", relay.address(), "LEASEHOLD_STORE", storeAddress);
+  }
+
+  /**
+   * Returns a child process for this cluster, ready to start. It has {@link #environment}, and
+   * inherits no {@code LEASEHOLD_*} variable, such as the CA of another cluster.
+   */
+  public ProcessBuilder command(String... programAndArguments) {
+    ProcessBuilder command = withoutSettings(new ProcessBuilder(programAndArguments));
+    command.environment().putAll(environment());
+    return command;
   }
 
   /**
@@ -115,7 +127,7 @@ public final class TestCluster implements AutoCloseable {
    */
   public void revoke(String resource) {
     for (String token : tokens(read(resource), "other_leases")) {
-      run("revoke", "--token", token, "--reason", "a test", "--no-wait", "--", resource);
+      run(resource, "revoke", "--token", token, "--reason", "a test", "--no-wait");
     }
   }
 
@@ -178,15 +190,7 @@ public final class TestCluster implements AutoCloseable {
 
   private void forceRelease(String resource, JsonObject state) {
     for (String token : tokens(state, "other_leases", "lock_delays")) {
-      run(
-          "force-release",
-          "--token",
-          token,
-          "--work-stopped",
-          "--reason",
-          "a test",
-          "--",
-          resource);
+      run(resource, "force-release", "--token", token, "--work-stopped", "--reason", "a test");
     }
   }
 
@@ -206,20 +210,25 @@ public final class TestCluster implements AutoCloseable {
   }
 
   private JsonObject read(String resource) {
-    return JsonParser.parseString(run("get", "--", resource)).getAsJsonObject();
+    return JsonParser.parseString(run(resource, "get")).getAsJsonObject();
   }
 
   /** Returns the JSON output of the CLI. A lease that has ended meanwhile is no error. */
-  private String run(String... arguments) {
-    var all = new ArrayList<>(List.of("--output", "json", "--endpoints", node));
-    all.addAll(List.of(arguments));
+  private String run(String resource, String... arguments) {
+    // The name goes through a pipe, because Java encodes arguments in the locale's encoding.
+    var command = new ProcessBuilder("/bin/sh", "-c", "exec \"$0\" \"$@\" -- \"$(cat)\"", BINARY);
+    command.command().addAll(List.of("--output", "json", "--endpoints", node));
+    command.command().addAll(List.of(arguments));
     try {
-      Process process = command(all).start();
+      Process process = withoutSettings(command).start();
+      try (var input = process.getOutputStream()) {
+        input.write(resource.getBytes(UTF_8));
+      }
       var output = new String(process.getInputStream().readAllBytes(), UTF_8);
       var errors = new String(process.getErrorStream().readAllBytes(), UTF_8);
       int status = awaitExit(process);
       if (status != 0 && status != 76) {
-        throw new IOException("leasehold " + all + " has failed: " + output + errors);
+        throw new IOException("leasehold " + arguments[0] + " has failed: " + output + errors);
       }
       return output;
     } catch (IOException e) {
@@ -235,9 +244,7 @@ public final class TestCluster implements AutoCloseable {
     return process.exitValue();
   }
 
-  private static ProcessBuilder command(List<String> arguments) {
-    var command = new ProcessBuilder(BINARY);
-    command.command().addAll(arguments);
+  private static ProcessBuilder withoutSettings(ProcessBuilder command) {
     command.environment().keySet().removeIf(name -> name.startsWith("LEASEHOLD_"));
     return command;
   }
