@@ -125,6 +125,16 @@ impl Inspector {
         [nodes, stores].concat()
     }
 
+    /// The principal under which each responding node knows this client. Fails if no node serves
+    /// the client, and one has denied it access.
+    pub async fn principals(&self) -> Result<Vec<String>, Error> {
+        let nodes = self.find_nodes().await;
+        let serving = nodes.iter().filter(|node| node.error.is_none());
+        let found = Vec::from_iter(serving.map(|node| node.answer.principal.clone()));
+        let denial = nodes.into_iter().filter_map(|node| node.error).find(Error::is_denial);
+        denial.filter(|_| found.is_empty()).map_or(Ok(found), Err)
+    }
+
     /// Asks the endpoints, and then the other members at the addresses that they advertise.
     async fn find_nodes(&self) -> Vec<Server> {
         let names =
