@@ -11,13 +11,14 @@ import sys
 
 import pytest
 
-from testkit import ROOT, Cluster, Process, attempt, block, blocks, free_port, run, wait_for
+from testkit import LEASEHOLD, ROOT, Cluster, Process, attempt, block, blocks, free_port, run, wait_for
 
 sys.path.append(str(ROOT / "tests/e2e/postgresql"))
 from servers import Server, install
 
 JAVA_GUIDE, NODE_GUIDE = "../clients/java/README.md", "../clients/node/README.md"
 MAVEN, NODE = ROOT / "clients/java/test", ROOT / "target/node"
+NODE_TOOLS = ROOT / "target/node-tools/bin"
 # The versions of the plugins and of JUnit are those of the library's own build.
 POM = (ROOT / "clients/java/pom.xml").read_text()
 
@@ -64,7 +65,7 @@ def node(module_directory):
     imports = 'import { Client, Store } from "leasehold-client"; const [client, store] = [new Client(), new Store()];'
     (project / "short.mjs").write_text(imports + short_example("js"))
     shutil.copy(*ROOT.glob("target/node-client/*.tgz"), project)
-    variables["PATH"] += f":{os.path.dirname(os.environ.get('LEASEHOLD_BINARY', ROOT / 'target/release/leasehold'))}"
+    variables["PATH"] += f":{LEASEHOLD.parent}"
     assert "wrote with token" in run("bash", "-ec", block(NODE_GUIDE, "npm install ./"), cwd=project, env=variables)
     shutil.copytree(ROOT / "target/node-pg/node_modules", project / "node_modules", dirs_exist_ok=True)
     options = ["--noEmit", "--checkJs", "--strictNullChecks", "--module", "nodenext", "--typeRoots", NODE / "types", "--skipLibCheck"]
@@ -154,6 +155,41 @@ def test_the_node_example_survives_the_end_of_its_session_and_its_pool_recovers(
     assert done.returncode == 0, done.stderr
     assert done.stderr.count("a connection to PostgreSQL has ended") == 1 and "idle-in-transaction timeout" in done.stderr, done.stderr
     assert database.sql("select balance from accounts") == [(20,)]
+
+
+def test_jest_with_default_settings_passes_and_exits(node):
+    runtime, program = node("hello")
+    shutil.copy(ROOT / "clients/node/tests/jest.spec.js", program.parent)
+    variables = os.environ | {"LEASEHOLD_BINARY": str(LEASEHOLD)}
+    done = attempt(runtime, NODE_TOOLS / "jest", "--runInBand", "--no-cache", cwd=program.parent, env=variables)
+    assert done.returncode == 0 and "3 passed, 3 total" in done.stderr and "did not exit" not in done.stderr, done.stderr
+
+
+@pytest.mark.parametrize("bundle", [None, "esm", "cjs"])
+def test_import_and_require_return_the_same_classes(node, directory, bundle):
+    runtime, program = node("both")
+    program.with_name("required.cjs").write_text('module.exports = [require("leasehold-client"), require("leasehold-client/testing")];')
+    program.write_text("""
+        import { Client } from "leasehold-client";
+        import { TestCluster } from "leasehold-client/testing";
+        import required from "./required.cjs";
+        console.log(Client === required[0].Client, TestCluster === required[1].TestCluster);""")
+    if bundle:
+        source, program = program, directory / ("bundle.mjs" if bundle == "esm" else "bundle.cjs")
+        run(NODE_TOOLS / "esbuild", source, "--bundle", "--platform=node", f"--format={bundle}", f"--outfile={program}")
+    assert run(runtime, program).split() == ["true", "true"]
+
+
+@pytest.mark.parametrize(("module", "resolution"), [("commonjs", "node10"), ("node16", "node16"), ("esnext", "bundler")])
+def test_typescript_finds_the_types_of_both_entry_points(node, module, resolution):
+    runtime, program = node("hello")
+    source = program.with_name("typed.ts")
+    source.write_text("""
+        import { Client } from "leasehold-client";
+        import { TestCluster } from "leasehold-client/testing";
+        export const client = (cluster: TestCluster): Client => cluster.client;""")
+    options = ["--noEmit", "--strict", "--target", "es2022", "--module", module, "--moduleResolution", resolution, "--skipLibCheck"]
+    run(runtime, NODE / "lib/node_modules/typescript/bin/tsc", *options, "--typeRoots", NODE / "types", source, cwd=source.parent)
 
 
 def test_the_examples_of_the_migration_guide_say_that_ci_does_not_compile_them():

@@ -1,6 +1,9 @@
 import { performance } from "node:perf_hooks";
-import { clearImmediate, clearTimeout, setImmediate, setTimeout } from "node:timers";
+import timers from "node:timers";
 import { suspendedTime } from "./suspension.js";
+
+// Copies, because the fake timers of a test replace the functions of `node:timers`, and would stop the renewals.
+const { clearImmediate, clearTimeout, setImmediate, setTimeout } = timers;
 
 /** The clock is polled this often, because timers stop while the machine is suspended. */
 export const TICK = 200;

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { EventEmitter } from "node:events";
 import { Client } from "leasehold-client";
-import { test } from "./support.js";
+import { test } from "./support.mjs";
 
 /** Its fence asks for a prune of these prefixes. `prunes` has the parameters of the further statements. */
 function databaseWithPruneOf(...prefixes) {

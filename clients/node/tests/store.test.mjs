@@ -6,7 +6,7 @@ import { describe } from "node:test";
 import { promisify } from "node:util";
 import { LeaseLostError, Store, UnavailableError, VersionMismatchError } from "leasehold-client";
 import { TestCluster } from "leasehold-client/testing";
-import { outputOf, startProgram, test } from "./support.js";
+import { outputOf, startProgram, test } from "./support.mjs";
 
 describe("the store", { concurrency: 4 }, () => {
   test("a write applies all its mutations or none", async ({ client, store }) => {

@@ -7,7 +7,7 @@ import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { describe } from "node:test";
 import { Client, Store } from "leasehold-client";
-import { HOUR, outputOf, startModule, startProgram, TTL, test, until, untilRenewed } from "./support.js";
+import { HOUR, outputOf, startModule, startProgram, TTL, test, until, untilRenewed } from "./support.mjs";
 
 describe("the runtime", { concurrency: 4 }, () => {
   test("a suspension counts after os.uptime() has failed or changed its origin", async (cluster) => {
@@ -33,6 +33,19 @@ describe("the runtime", { concurrency: 4 }, () => {
       for (os.uptime of [() => 100, () => 101]) assert.ok(suspendedTime() < 10);
       [os.uptime, Date.now] = [() => 101 + 3600, () => now() + ${HOUR}];
       assert.ok(suspendedTime() > ${HOUR} - 10);`;
+    await outputOf(startProgram(cluster, program));
+  });
+
+  test("mocked timers do not stop the renewals", async (cluster) => {
+    const program = `import { mock } from "node:test";
+      import { scheduler } from "node:timers/promises";
+      mock.timers.enable({ apis: ["setTimeout"] });
+      await client.run("a", { ttl: ${TTL} }, async (lease) => {
+        for (let before = Infinity; lease.remaining() <= before; await scheduler.yield()) {
+          lease.check();
+          before = lease.remaining();
+        }
+      });`;
     await outputOf(startProgram(cluster, program));
   });
 

@@ -6,7 +6,7 @@ import { getEventListeners, once } from "node:events";
 import { describe } from "node:test";
 import { inspect } from "node:util";
 import { Client, HeldError, LeaseLostError, UnavailableError } from "leasehold-client";
-import { HOUR, startProgram, TTL, test, until, untilRenewed } from "./support.js";
+import { HOUR, startProgram, TTL, test, until, untilRenewed } from "./support.mjs";
 
 describe("a blocked event loop", () => {
   test("the signal is aborted at its first query", async (cluster) => {

@@ -8,7 +8,7 @@ import { describe, it } from "node:test";
 import { Client } from "leasehold-client";
 import { withDefaults } from "../dist/config.js";
 import { Credentials } from "../dist/credentials.js";
-import { test, until } from "./support.js";
+import { test, until } from "./support.mjs";
 
 describe("input", { concurrency: 4 }, () => {
   test("options are read like the variables", async ({ client, env }) => {
