@@ -25,7 +25,7 @@ HOSTS = {"/etc/hosts": f"127.0.0.1 localhost lease_hold.test {socket.gethostname
 CLEAN = {"ENDPOINTS": "{node}", "STORE": "{store}", "RESOURCE": "service/{n}", "TOKEN": "{token}", "PROOF": "{proof}"}
 CERTIFICATE = {"CERT": File(CHAIN), "KEY": File("{key}")}
 # Besides a variable's name, these words name its setting. The CLI takes the resource as an argument.
-SETTINGS = {"ENDPOINTS": "endpoint", "STORE": "store|endpoint", "TOKEN": "--token", "RESOURCE": "resource|argument"}
+SETTINGS = {"ENDPOINTS": "endpoint|address", "STORE": "store|endpoint|address", "TOKEN": "--token", "RESOURCE": "resource|argument"}
 
 
 class Refusal(Failure):

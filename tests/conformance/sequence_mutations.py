@@ -59,7 +59,7 @@ def build_node(bug: Bug, copy: Path) -> list:
     (copy / bug.file).write_text(bug.applied_to(NODE))
     node = NODE_TOOLS / "bin/node"
     testkit.run(node, NODE_TOOLS / "lib/node_modules/typescript/bin/tsc", "--noCheck", "--typeRoots", NODE_TOOLS / "types", cwd=copy)
-    return [node, copy / "tests/driver.js"]
+    return [node, copy / "tests/driver.mjs"]
 
 
 def build(bug: Bug, directory: Path) -> list:
