@@ -305,6 +305,7 @@ def waiting_suites(seed):
         ),
         Suite("monitoring", "pytest tests/e2e/monitoring", tools="prometheus"),
         chaos("power-cuts", "power", f"power --seed {seed}", {"power_cuts": 100, "controls_that_lost_something": 2}),
+        Suite("chart", "pytest tests/e2e/test_chart_values.py", gate=True, tools="helm"),
         Suite("compose", "pytest tests/e2e/test_compose.py", tools="docker compose", needs=("deploy/build-image.sh",)),
         Suite(
             "packages",
