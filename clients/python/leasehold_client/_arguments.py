@@ -9,6 +9,8 @@ from collections.abc import Iterable
 from datetime import timedelta
 from typing import TypeAlias, TypedDict
 
+from . import _native
+
 Duration: TypeAlias = float | timedelta
 File: TypeAlias = str | os.PathLike[str]
 
@@ -22,6 +24,11 @@ def wrong_type(name: str, value: object, expected: str) -> TypeError:
 def text(name: str, value: object) -> str:
     if not isinstance(value, str):
         raise wrong_type(name, value, "a str")
+    try:
+        value.encode()
+    except UnicodeEncodeError:
+        # Omit the value, because it may be a URL with a password.
+        raise UnicodeError(f"{name}: got a surrogate, as from bytes that are not UTF-8, expected Unicode text") from None
     return value
 
 
@@ -67,24 +74,23 @@ def known_keys(name: str, given: Iterable[str], allowed: Iterable[str]) -> None:
 
 def _file(name: str, value: object) -> str | None:
     if value is None:
-        return os.environ.get(f"LEASEHOLD_{name.upper()}") or None
+        variable = f"LEASEHOLD_{name.upper()}"
+        return _native.file_setting(variable, os.environ[variable]) if variable in os.environ else None
     if not isinstance(value, (str, os.PathLike)):
         # Omit the value, because it may be a private key.
         raise TypeError(f"{name}: got {type(value).__name__}, expected the path of a file")
-    return os.fsdecode(value)
+    return _native.file_setting(name, os.fsdecode(value))
 
 
 def addresses(name: str, value: str | Iterable[str] | None, variable: str) -> list[str]:
     if value is None and not (value := os.environ.get(variable)):
         raise ValueError(f'no {name} given: pass "HOST:PORT,..." or set {variable}')
-    if isinstance(value, str):
-        return [address.strip() for address in value.split(",")]
-    items = list(value) if isinstance(value, Iterable) and not isinstance(value, bytes) else [value]
+    items = list(value) if isinstance(value, Iterable) and not isinstance(value, (str, bytes)) else [value]
     for item in items:
         if not isinstance(item, str):
             # Omit the value, because it may be a URL with a password.
             raise TypeError(f'{name}: got {type(item).__name__}, expected "HOST:PORT,..." or a list of "HOST:PORT"')
-    return items
+    return _native.split_endpoints([text(name, item) for item in items])
 
 
 class Settings:

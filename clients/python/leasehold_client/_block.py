@@ -31,7 +31,7 @@ class _Method:
 
 class _Exit(_native.Exit):
     def __init__(self, owner: LeaseHandle, passing: type[BaseException] | None, *_: object) -> None:
-        leases = ", ".join(f"{lease.resource} (token {lease.token})" for lease in owner._natives)
+        leases = ", ".join(f"{_native.quote(lease.resource)} (token {lease.token})" for lease in owner._natives)
         self.logging_failure = logging_failure(leases, passing)
         # A generator or coroutine must not wait while the garbage collector closes it.
         self.waits = passing is not GeneratorExit

@@ -18,7 +18,7 @@ Native = TypeVar("Native")
 
 def _warm_up() -> None:
     """Runs each native conversion once, because a fork during its first use would deadlock the child."""
-    settings = Settings([], 1, ca="", cert="", key="")
+    settings = Settings([], 1, ca="-", cert="-", key="-", bearer_file="-")
     samples = (settings, Request({}), ShardsRequest("", 1, "", None, 1, {}), Mutation.delete(""))
     _native.warm_up(samples, checked_grant(Grant(fenced_as="", token=1)))
     # The error path has lazy statics too.

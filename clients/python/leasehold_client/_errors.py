@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import logging
 
+from . import _native
+
 
 def logger() -> logging.Logger:
     # No logger is created at import time, because `logging.config` disables the loggers that exist already.
@@ -26,7 +28,7 @@ def warn_unreachable(resource: str, token: int) -> None:
     warn(
         "the lease on %s (token %d) was garbage collected without a release, so it is no longer renewed and expires "
         "after its ttl; use `with`, or keep the lease until you release it",
-        resource,
+        _native.quote(resource),
         token,
     )
 

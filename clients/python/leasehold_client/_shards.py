@@ -64,7 +64,7 @@ def _reporting(shard: _native.Shard, lease: _native.Lease) -> Iterator[None]:
             yield
             shard.finish()
         except Exception:
-            log_exception("the work on %s raised an exception", lease.fenced_as)
+            log_exception("the work on %s raised an exception", _native.quote(lease.fenced_as))
 
 
 def run_threads(

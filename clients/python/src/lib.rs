@@ -10,6 +10,7 @@ mod call;
 mod client;
 mod error;
 mod grant;
+mod input;
 mod lease;
 mod log;
 mod nesting;
@@ -31,9 +32,11 @@ mod _native {
     #[pymodule_export]
     use crate::grant::grant_from_environment;
     #[pymodule_export]
+    use crate::input::{file_setting, split_endpoints};
+    #[pymodule_export]
     use crate::lease::{Lease, discard, end, wait_lost, wait_notice};
     #[pymodule_export]
-    use crate::log::Log;
+    use crate::log::{Log, quote};
     #[pymodule_export]
     use crate::nesting::enter;
     #[pymodule_export]

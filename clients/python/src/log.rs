@@ -11,7 +11,7 @@ use std::time::{Duration, Instant, SystemTime};
 use std::{iter, mem};
 
 use pyo3::prelude::*;
-use tracing::field::Field;
+use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
 use tracing::span::{self, Attributes, Id};
 use tracing::{Event, Level, Metadata, Subscriber};
@@ -177,6 +177,29 @@ pub(crate) fn subscribe() {
     _ = tracing::subscriber::set_global_default(Collector);
 }
 
+/// Quotes a name or another value if it could be mistaken for further fields of a log line.
+#[pyfunction]
+pub(crate) fn quote(value: &str) -> String {
+    let is_special = |c: char| c.is_whitespace() || c.is_control() || "=\"\\".contains(c);
+    if value.contains(is_special) { format!("{value:?}") } else { value.to_owned() }
+}
+
+/// The message of a record, followed by its fields.
+struct Line(String);
+
+impl Visit for Line {
+    fn record_str(&mut self, field: &Field, value: &str) {
+        match field.name() {
+            "message" => self.0.insert_str(0, value),
+            name => self.0 += &format!(" {name}={}", quote(value)),
+        }
+    }
+
+    fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
+        self.record_str(field, &format!("{value:?}"));
+    }
+}
+
 struct Collector;
 
 impl Subscriber for Collector {
@@ -189,13 +212,10 @@ impl Subscriber for Collector {
     }
 
     fn event(&self, event: &Event<'_>) {
-        let mut text = String::new();
-        event.record(&mut |field: &Field, value: &dyn Debug| match field.name() {
-            "message" => text.insert_str(0, &format!("{value:?}")),
-            name => text += &format!(" {name}={value:?}"),
-        });
+        let mut line = Line(String::new());
+        event.record(&mut line);
         if let Some(queue) = Queue::of_this_process() {
-            queue.push(record(*event.metadata().level(), text));
+            queue.push(record(*event.metadata().level(), line.0));
         }
     }
 

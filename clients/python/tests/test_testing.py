@@ -14,7 +14,7 @@ def test_the_test_cluster_overrides_endpoints_and_simulates_partitions_and_takeo
         from concurrent.futures import ThreadPoolExecutor
         from leasehold_client.testing import Cluster
         client, store = Client(timeout=60), Store(os.environ["LEASEHOLD_STORE"])
-        os.environ.update(LEASEHOLD_CA="missing.pem", LEASEHOLD_CLUSTER_ID="production")
+        os.environ.update(LEASEHOLD_CA="missing.pem", LEASEHOLD_KEY="", LEASEHOLD_CLUSTER_ID="production")
         before = dict(os.environ)
         with ThreadPoolExecutor() as threads, Cluster() as cluster:
             for name, options in dict(readers=dict(shared=True), pool=dict(slots=2)).items():
