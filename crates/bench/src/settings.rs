@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use clap::builder::RangedI64ValueParser;
+use leasehold_clock::parse_duration;
 use serde::Serialize;
 
 use crate::error::Error;
@@ -71,7 +72,7 @@ pub struct Settings {
     pub duration: Duration,
     /// Warm-up before measuring
     #[arg(long, default_value = "2s", value_name = "DURATION")]
-    #[arg(value_parser = duration, allow_hyphen_values = true)]
+    #[arg(value_parser = parse_duration, allow_hyphen_values = true)]
     pub warmup: Duration,
     /// Open loop: start this many operations per second, and measure each from its scheduled start
     /// [default: closed loop]
@@ -152,13 +153,8 @@ fn range_parser(range: RangeInclusive<i64>) -> RangedI64ValueParser<usize> {
     RangedI64ValueParser::new().range(range)
 }
 
-fn duration(text: &str) -> Result<Duration, String> {
-    humantime::parse_duration(text)
-        .map_err(|error| format!("{error}; use a duration such as 30s, 250ms or 1m30s"))
-}
-
 fn nonzero_duration(text: &str) -> Result<Duration, String> {
-    match duration(text)? {
+    match parse_duration(text)? {
         Duration::ZERO => Err("must be more than 0".to_owned()),
         some => Ok(some),
     }

@@ -25,13 +25,17 @@
 //!
 //! The wall-clock time is read only for tokens ([`first_token_now`], [`Clock::time_token`]), for
 //! the dates in certificates, and for display. Only this crate and the benchmark read clocks.
+//!
+//! [`parse_duration`] is the one parser for the durations that people type.
 
+mod duration;
 mod first_token;
 mod os;
 
 use std::fmt;
 use std::time::Duration;
 
+pub use duration::parse_duration;
 pub use first_token::{clocks_differ, first_token_now, time_of_first_token, wall_clock_time};
 
 /// The values of all clocks at one moment. Only the difference between two readings has a meaning,

@@ -61,7 +61,7 @@ fn value(word: &str) {
         Ok(length) => {
             let spelled = humantime::format_duration(length).to_string();
             assert_eq!(duration(&spelled), Ok(length), "{spelled}");
-            assert!(length <= Duration::MAX && !word.contains('-'));
+            assert!(length <= Duration::MAX && !word.contains(['-', 'M']));
         }
         Err(why) => assert!(why.contains("such as 30s"), "{why}"),
     }

@@ -4,12 +4,12 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use leasehold_admin::{ClaimRecord, History, HistoryQuery, rounded, utc};
 use leasehold_clock::{Clock, MachineClock};
-use leasehold_types::resource_of_slot;
+use leasehold_types::{resource_of_slot, trim_input};
 use serde::Serialize;
 
-use crate::common::Common;
+use crate::common::{Common, duration};
 use crate::exit::{Exit, Failure};
-use crate::output::{Show, align_columns, format_duration, ms};
+use crate::output::{Show, align_columns, as_one_word, format_duration, ms};
 
 const DAY_MS: u64 = 86_400_000;
 
@@ -56,11 +56,16 @@ pub(crate) struct HistoryArgs {
 /// Parses `text` as a minute or a second, and returns its first and last millisecond. A time
 /// without a date means its most recent occurrence.
 fn parse_interval(text: &str, now_ms: u64) -> Result<(u64, u64), String> {
+    const FORMS: &str = "03:12, '2026-12-28 04:12:30+01:00' or '10m ago'";
+    let text = trim_input(text);
+    if !text.contains(':') {
+        let age = duration(text.strip_suffix("ago").unwrap_or(text));
+        let age = age.map_err(|why| format!("{why}, or a time: {FORMS}"))?;
+        let first = now_ms.checked_sub(ms(age)).ok_or_else(|| format!("use {FORMS}"))?;
+        return Ok((first, first + 999));
+    }
     let parse = || {
-        if let Ok(age) = humantime::parse_duration(text.trim_end_matches("ago")) {
-            return now_ms.checked_sub(ms(age)).map(|first| (first, first + 999));
-        }
-        let text = text.trim().trim_end_matches("UTC").trim_end_matches(['Z', ' ']);
+        let text = text.trim_end_matches("UTC").trim_end_matches(['Z', ' ']);
         let dated = text.split_once(['T', ' ']).filter(|(date, _)| date.len() == 10);
         let (date, time) = dated.unwrap_or(("1970-01-02", text));
         let (time, offset) = time.split_at(time.find(['+', '-']).unwrap_or(time.len()));
@@ -74,9 +79,15 @@ fn parse_interval(text: &str, now_ms: u64) -> Result<(u64, u64), String> {
             ))
         };
         let (local, length) = unix_ms(date, time)?;
+        // `date +%z` prints an offset as +0100, and PostgreSQL as +01.
+        let offset_ms = |text: &str| {
+            let (hours, minutes) = text.split_once(':').or_else(|| text.split_at_checked(2))?;
+            let minutes = if text.len() == 2 { "00" } else { minutes };
+            Some(unix_ms("1970-01-01", &format!("{hours}:{minutes}"))?.0)
+        };
         let first = match offset.split_at_checked(1) {
-            Some(("+", ahead)) => local.checked_sub(unix_ms("1970-01-01", ahead)?.0)?,
-            Some((_, behind)) => local + unix_ms("1970-01-01", behind)?.0,
+            Some(("+", ahead)) => local.checked_sub(offset_ms(ahead)?)?,
+            Some((_, behind)) => local + offset_ms(behind)?,
             None => local,
         };
         let first =
@@ -84,7 +95,7 @@ fn parse_interval(text: &str, now_ms: u64) -> Result<(u64, u64), String> {
         Some((first, first + length))
     };
     match parse() {
-        None => Err("use 03:12, '2026-12-28 04:12:30+01:00' or '10m ago'".to_owned()),
+        None => Err(format!("use {FORMS}")),
         Some((first, _)) if first > now_ms => {
             Err(format!("this time is in the future; the current time is {}", utc(now_ms)))
         }
@@ -105,7 +116,7 @@ struct Report {
 impl Report {
     /// A suffix that names the resource, if the report covers several resources.
     fn resource_suffix(&self, resource: &str) -> String {
-        if self.is_prefix { format!(" on {resource}") } else { String::new() }
+        if self.is_prefix { format!(" on {}", as_one_word(resource)) } else { String::new() }
     }
 
     /// Formats a time, with the date unless it is today.
@@ -148,7 +159,8 @@ impl Report {
             return self.covers(at).then(|| "nobody".to_owned());
         }
         let names = holders.iter().map(|it| {
-            format!("{}{} (token {})", it.holder, self.resource_suffix(&it.resource), it.token)
+            let (holder, suffix) = (as_one_word(&it.holder), self.resource_suffix(&it.resource));
+            format!("{holder}{suffix} (token {})", it.token)
         });
         let is_cut = self.history.more_leases && self.history.since_ms >= at.0;
         let others = is_cut.then(|| "and others omitted because of --limit".to_owned());
@@ -164,10 +176,11 @@ impl Report {
     /// The table row of a claim, and the remarks below it.
     fn row(&self, claim: &ClaimRecord) -> (String, Vec<String>) {
         let ClaimRecord { holder, token, state, since_ms, renewed_ms, end_ms, .. } = claim;
+        let holder = as_one_word(holder);
         let holder = match (claim.slot, claim.kind) {
             (Some(slot), _) => format!("{holder} (slot {slot})"),
             (None, "shared") => format!("{holder} (shared)"),
-            (None, _) => holder.clone(),
+            (None, _) => holder,
         };
         let [since, renewed, end] = [*since_ms, *renewed_ms, *end_ms].map(|time| {
             format!("{}{}", if self.is_estimate(time) { "~" } else { "" }, self.time(time))
@@ -182,7 +195,8 @@ impl Report {
         let delay = format_duration(Duration::from_millis(claim.lock_delay_ms));
         let delay = (claim.lock_delay_ms > 0).then(|| format!("It had a lock-delay of {delay}."));
         let explanation = Some(claim.explanation.clone()).filter(|text| !text.is_empty());
-        let row = if self.is_prefix { format!("{}\t{row}", claim.resource) } else { row };
+        let resource = as_one_word(&claim.resource);
+        let row = if self.is_prefix { format!("{resource}\t{row}") } else { row };
         (row, explanation.into_iter().chain(delay).collect())
     }
 
@@ -203,7 +217,7 @@ impl Report {
             let by = if ["", "anonymous"].contains(&&*it.principal) {
                 String::new()
             } else {
-                format!(" of {}", it.principal)
+                format!(" of {}", as_one_word(&it.principal))
             };
             let by = by + &self.resource_suffix(&it.resource);
             format!("At {time} the store refused {what}{by}: token {token} {why}.")
@@ -382,6 +396,17 @@ mod tests {
     }
 
     #[test]
+    fn a_holder_or_a_resource_cannot_imitate_the_text_around_it() {
+        let mut report = Report { is_prefix: true, ..report("released", &[]) };
+        report.history.claims[0].holder = "bob (token 3), ann".into();
+        report.history.claims[0].resource = "  It was revoked".into();
+        let holders = report.describe_holders((200, 300)).unwrap();
+        assert_eq!(holders, r#""bob (token 3), ann" on "  It was revoked" (token 7)"#);
+        let (row, _) = report.row(&report.history.claims[0]);
+        assert!(row.starts_with("\"  It was revoked\"\t7\t\"bob (token 3), ann\"\t"), "{row}");
+    }
+
+    #[test]
     fn a_time_parses_to_its_most_recent_occurrence() {
         let now_ms = 1_798_459_200_000; // 2026-12-28 12:00:00
         let parsed =
@@ -395,11 +420,19 @@ mod tests {
             ("2026-12-28T03:12:45.120Z", "2026-12-28 03:12:45 UTC", 999),
             ("2026-12-28 03:12:45 UTC", "2026-12-28 03:12:45 UTC", 999),
             ("10m ago", "2026-12-28 11:50:00 UTC", 999),
+            (" 10m ago\r", "2026-12-28 11:50:00 UTC", 999),
+            ("2026-12-28 04:12:30 +0130", "2026-12-28 02:42:30 UTC", 999),
+            ("2026-12-28 04:12:30-01", "2026-12-28 05:12:30 UTC", 999),
         ] {
             assert_eq!(parsed(text), Ok((first.to_owned(), length)), "{text}");
         }
         for text in ["", "noon", "25:00", "03:12+", "2026-12-29 00:00", "2026-12-28", "ä:ö"] {
             assert!(parsed(text).is_err(), "{text}");
         }
+        for text in ["03:12 CET", "3:12 PM", "03:12+1", "03:12+130", "03:12+1:", "01/02/2026 03:12"]
+        {
+            assert!(parsed(text).is_err(), "{text}");
+        }
+        assert!(parsed("10M ago").is_err_and(|why| why.contains("m or min")));
     }
 }

@@ -9,6 +9,7 @@
 //! types. Converting these to a [`Config`] checks every bound, and the relations between values.
 
 mod check;
+mod duration;
 mod sections;
 mod setting;
 mod written;

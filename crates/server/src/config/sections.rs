@@ -10,7 +10,7 @@ use leasehold_raft::{SnapshotPolicy, Timing};
 use leasehold_types::LeaseTtl;
 use serde::{Deserialize, Serialize};
 
-use super::Config;
+use super::{Config, duration};
 
 #[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
@@ -70,15 +70,15 @@ pub(super) const RUNTIME_THREADS: usize = 1;
 #[serde(default, deny_unknown_fields)]
 pub struct TimingSection {
     /// Interval between the leader's heartbeats: 5 ms to a third of `election_min`.
-    #[serde(with = "humantime_serde")]
+    #[serde(with = "duration")]
     pub heartbeat: Duration,
     /// The minimum randomized delay before a follower without a leader starts an election: 15 ms or
     /// more.
-    #[serde(with = "humantime_serde")]
+    #[serde(with = "duration")]
     pub election_min: Duration,
     /// The maximum randomized delay before an election: above `election_min`, up to 60 s. A
     /// follower also considers its leader lost after this long without contact.
-    #[serde(with = "humantime_serde")]
+    #[serde(with = "duration")]
     pub election_max: Duration,
     /// The node probes a client connection after this idle time, and closes it if the probe gets no
     /// response within the same time. It is not a config key: only tests change it.
@@ -90,7 +90,7 @@ pub struct TimingSection {
     pub watch_progress: Duration,
     /// How long a member must be unreachable before the leader replaces it by a node on an empty
     /// disk that has the same name and address: 1 s to 365 days. Zero disables the replacement.
-    #[serde(with = "humantime_serde")]
+    #[serde(with = "duration")]
     pub replace_emptied_after: Duration,
 }
 
@@ -117,13 +117,13 @@ pub(super) struct RawCluster {
     pub(super) waiters_per_resource_max: Option<u64>,
     pub(super) claims_per_client_max: Option<u64>,
     pub(super) waiters_per_client_max: Option<u64>,
-    #[serde(with = "humantime_serde")]
+    #[serde(with = "duration::optional")]
     pub(super) ttl_min: Option<Duration>,
-    #[serde(with = "humantime_serde")]
+    #[serde(with = "duration::optional")]
     pub(super) ttl_max: Option<Duration>,
-    #[serde(with = "humantime_serde")]
+    #[serde(with = "duration::optional")]
     pub(super) lock_delay_max: Option<Duration>,
-    #[serde(with = "humantime_serde")]
+    #[serde(with = "duration::optional")]
     pub(super) request_id_retention: Option<Duration>,
     pub(super) request_ids_retained_max: Option<u64>,
 }

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use leasehold_clock::parse_duration;
 use leasehold_core::Settings;
-use leasehold_types::BadField;
+use leasehold_types::{BadField, trim_input};
 use toml::{Table, Value};
 
 use super::check::{checked_cluster, with_config_key};
@@ -51,16 +52,15 @@ pub(crate) fn with_settings<'a>(
             let names = table.keys().cloned().collect::<Vec<_>>().join(", ");
             return Err(BadField::new("setting", format!("{name:?}"), format!("one of {names}")));
         };
-        let allowed = match old {
-            Value::String(_) => "a duration, for instance 2s or 500ms",
-            _ => "a whole number",
+        let bad = |allowed: String| BadField::new(name.to_owned(), format!("{value:?}"), allowed);
+        let text = trim_input(value);
+        *old = if old.is_str() {
+            parse_duration(text).map_err(|why| bad(format!("a valid duration: {why}")))?;
+            text.into()
+        } else {
+            let number = text.parse::<i64>().ok().filter(|number| *number >= 0);
+            number.ok_or_else(|| bad("a whole number".to_owned()))?.into()
         };
-        let bad = || BadField::new(name.to_owned(), format!("{value:?}"), allowed);
-        *old = match old {
-            Value::String(_) => value.into(),
-            _ => value.parse::<i64>().map_err(|_| bad())?.into(),
-        };
-        table.clone().try_into::<RawCluster>().map_err(|_| bad())?;
     }
     let raw: RawCluster = table.try_into().expect("each value was checked");
     checked_cluster(&raw, settings).map_err(|bad| bad.inside("cluster"))
@@ -96,7 +96,7 @@ mod tests {
 
     #[test]
     fn an_invalid_setting_error_lists_the_allowed_values() {
-        assert_eq!(set("claims_max", "7").map(|settings| settings.claims_max), Ok(7));
+        assert_eq!(set("claims_max", " 7\r").map(|settings| settings.claims_max), Ok(7));
         for (name, value, says) in [
             (
                 "ttl",
@@ -105,7 +105,10 @@ mod tests {
             ),
             ("claims_max", "many", "a whole number"),
             ("claims_max", "0", "1 to 100000000"),
-            ("ttl_min", "2", "a duration, for instance 2s"),
+            ("ttl_min", "2", "each number needs a unit"),
+            ("request_id_retention", "30M", "m or min"),
+            ("claim_bytes_max", "1G", "a whole number"),
+            ("claims_max", "-1", "a whole number"),
             ("ttl_min", "2days", "1 ms to 24 h"),
             ("request_id_retention", "10s", "at least 60000 ms"),
         ] {
