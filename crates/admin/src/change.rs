@@ -2,6 +2,7 @@
 //! name, address or id.
 
 use leasehold_api::pb::admin::v1::TransferLeaderRequest;
+use leasehold_types::command_line;
 use serde::Serialize;
 
 use crate::error::Error;
@@ -236,12 +237,12 @@ fn replaced_ids(
              restart this node with an empty data directory"
         ),
         (None, false) => format!(
-            "{text} was already removed, so there is nothing to replace; to add a member, run \
-             `leasehold cluster add {address}`"
+            "{text} was already removed, so there is nothing to replace; to add a member, run `{}`",
+            command_line("cluster add", &[address], "")
         ),
         (Some(_), true) if !old().all(is_leaving) => format!(
-            "{address} is already a different member; specify a new node, or run `leasehold \
-             cluster remove {text}`"
+            "{address} is already a different member; specify a new node, or run `{}`",
+            command_line("cluster remove", &[text], "")
         ),
         _ => return Ok(old().map(|member| member.node_id).collect()),
     };

@@ -8,7 +8,7 @@ use leasehold_api::{duration_from_response, duration_from_std};
 use leasehold_client::Error::Members;
 use leasehold_client::internal::TTL_DEFAULT;
 use leasehold_clock::{clocks_differ, first_token_now, time_of_first_token};
-use leasehold_types::MembersRefusal;
+use leasehold_types::{MembersRefusal, command_line};
 
 use crate::error::Error;
 use crate::handle::{Admin, AdminService, format_duration};
@@ -163,9 +163,8 @@ impl Admin {
                     Some(format!("waiting for {missing}"))
                 } else if is_isolated_by_stale_address {
                     Some(format!(
-                        "cluster {cluster_id} is initialised, but its nodes have moved: run \
-                         `leasehold cluster readdress {}`",
-                        addresses.join(" ")
+                        "cluster {cluster_id} is initialised, but its nodes have moved: run `{}`",
+                        command_line("cluster readdress", addresses, "")
                     ))
                 } else {
                     let list = self

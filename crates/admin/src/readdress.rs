@@ -4,6 +4,7 @@ use futures_util::future::join_all;
 use leasehold_api::pb::admin::v1::ReaddressRequest;
 use leasehold_client::internal::{find_conflict, outcome_unknown};
 use leasehold_net::for_cluster;
+use leasehold_types::command_line;
 
 use crate::error::Error;
 use crate::handle::{Admin, AdminService};
@@ -68,7 +69,8 @@ impl Admin {
             if let Some((address, _)) = seen().find(|(_, id)| id.is_empty()) {
                 return Err(Error::Usage(format!(
                     "{address} has an empty disk, so it is not a member; omit it now, and \
-                     afterwards run `leasehold cluster replace NAME {address}`"
+                     afterwards run `{}`",
+                    command_line("cluster replace", &["NAME", address], "")
                 )));
             }
             if let Some(conflict) = find_conflict(pinned.as_ref().map(|id| id.as_str()), seen()) {

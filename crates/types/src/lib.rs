@@ -24,6 +24,7 @@ mod names;
 mod numbers;
 mod other_refusals;
 mod refusal;
+mod shell;
 mod slot_map;
 mod store_requests;
 mod table;
@@ -50,6 +51,7 @@ pub use other_refusals::{
     UNFINISHED_RESTORE_REMEDY, WatchRefusal,
 };
 pub use refusal::{EndReason, HeldBy, Refusal};
+pub use shell::{command_line, shell_word};
 pub use slot_map::SlotMap;
 pub use store_requests::{
     CheckedMutation, CheckedStoreGet, CheckedStoreList, CheckedWrite, KEY_BYTES_MAX, MUTATIONS_MAX,
@@ -57,6 +59,6 @@ pub use store_requests::{
 };
 pub use table::{Codes, GrpcStatus, Metadata, MetadataLookup, exit_code};
 pub use terms::{ClaimOptions, LeaseInLockDelay, LeaseKind, SlotCount};
-pub use text::{check_text, from_hex};
+pub use text::{check_text, from_hex, trim_input};
 pub use unknown_error::UnknownError;
 pub use worker_note::{WORKERS_INFIX, WorkerNote, group_of_worker};

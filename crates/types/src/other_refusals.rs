@@ -4,6 +4,7 @@
 use alloc::string::String;
 
 use crate::limit_reached::LimitReached;
+use crate::shell::command_line;
 use crate::table::{NEVER, SOON, table};
 
 /// Why a store can be unbound.
@@ -300,9 +301,9 @@ table! {
         ///
         /// Change the new node's `name`. If the member has lost its disk, run `leasehold cluster
         /// replace`.
-        #[error("two members would be called {name:?}; if the member lost its disk, run `leasehold \
-                 cluster replace {name}`, otherwise give the new node another `name` in its \
-                 config")]
+        #[error("two members would be called {name:?}; if the member lost its disk, run `{}`, \
+                 otherwise give the new node another `name` in its config",
+                 command_line("cluster replace", &[.name], ""))]
         NameTaken {
             /// The name.
             name: String,

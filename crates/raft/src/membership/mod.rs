@@ -25,7 +25,7 @@ use std::time::Duration;
 use futures_util::future;
 use leasehold_api::Problem;
 use leasehold_core::{DataVersion, LeaseState, Settings};
-use leasehold_types::{BadField, ClusterId, Fault, MembersRefusal, Name, NodeId};
+use leasehold_types::{BadField, ClusterId, Fault, MembersRefusal, Name, NodeId, command_line};
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::ChangeMembershipError::{InProgress, UncommittedLeaderLog};
 use openraft::errors::ClientWriteError::{
@@ -304,9 +304,9 @@ impl<RT: AsyncRuntime> Members<RT> {
         for Member { peer_address, .. } in new {
             if let Some(old) = stay.iter().find(|old| address_of(*old) == *peer_address) {
                 let allowed = format!(
-                    "an address that no member uses; to replace {0}, run `leasehold cluster \
-                     replace {0}`",
-                    old.name
+                    "an address that no member uses; to replace {}, run `{}`",
+                    old.name,
+                    command_line("cluster replace", &[old.name.as_str()], "")
                 );
                 return Err(BadField::new("peer_address", peer_address.to_string(), allowed));
             }

@@ -12,7 +12,7 @@ use leasehold_disk::{
 };
 use leasehold_host::supervise;
 use leasehold_net::Tokio;
-use leasehold_types::BadField;
+use leasehold_types::{BadField, command_line};
 use openraft::Config;
 use openraft_rt::AsyncRuntime;
 use openraft_rt_tokio::TokioRuntime;
@@ -265,9 +265,10 @@ fn log_cluster(auth: &PeerAuth) {
         Some(cluster) => tracing::info!(cluster = %cluster.id, "this node belongs to a cluster"),
         None => tracing::info!(
             "this node does not belong to a cluster yet. If it is a member that has lost its disk, \
-             and the others still serve, run `leasehold cluster replace {name}`. If it is new in a \
-             running cluster, run `leasehold cluster add {address}`. Otherwise run `leasehold \
-             status` with all nodes in --endpoints for the next steps"
+             and the others still serve, run `{}`. If it is new in a running cluster, run `{}`. \
+             Otherwise run `leasehold status` with all nodes in --endpoints for the next steps",
+            command_line("cluster replace", &[name.as_str()], ""),
+            command_line("cluster add", &[address.as_str()], "")
         ),
     }
 }

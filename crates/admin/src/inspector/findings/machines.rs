@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use leasehold_api::pb::admin::v1::{Certificate, ConfiguredSetting};
 use leasehold_limits::table::{NODE_SETTINGS, REPLICATED, STORE_BYTES_PER_CLIENT};
+use leasehold_types::command_line;
 
 use super::Severity::{Degraded, Down, Warning};
 use super::{Checks, LOCAL_MACHINE, Severity, comma_separated, group_by_value};
@@ -92,7 +93,8 @@ impl Checks<'_> {
                 2.. => "use the same [cluster] section on all nodes".to_owned(),
                 _ if !refusal.is_empty() => format!("correct the config: {refusal}"),
                 _ => format!(
-                    "run `leasehold cluster set {name} {configured}`, or correct the config"
+                    "run `{}`, or correct the config",
+                    command_line("cluster set", &[name, configured], "")
                 ),
             };
             let problem =

@@ -1,6 +1,7 @@
 //! Checks of the cluster: its members, their disks, and the links between them.
 
 use leasehold_api::PEER_BEHIND_PROXY;
+use leasehold_types::command_line;
 
 use super::Severity::{Degraded, Down, Warning};
 use super::{Checks, EMPTY, GRACE, addresses, comma_separated, group_by_value};
@@ -44,10 +45,9 @@ impl Checks<'_> {
         // lost its disk.
         let remedy = format!(
             "if there are other nodes, add them to --endpoints. If volumes are missing, mount \
-             them and restart the nodes. Otherwise run `leasehold cluster init {} --grace-period \
-             DURATION` (if you have a backup, replace `init` with `restore FILE`). {GRACE}, or 0s \
-             for a first cluster",
-            addresses(self.nodes())
+             them and restart the nodes. Otherwise run `{}` (if you have a backup, replace `init` \
+             with `restore FILE`). {GRACE}, or 0s for a first cluster",
+            command_line("cluster init", &addresses(self.nodes()), "--grace-period DURATION")
         );
         let problem = format!("the nodes do not belong to a cluster yet: {empty}");
         self.add(Down, "NO_CLUSTER", ["", &problem, &remedy]);
@@ -87,9 +87,8 @@ impl Checks<'_> {
             if can_replace && self.broken_links().iter().all(|it| Some(it.1.node_id) != new.node_id)
             {
                 let remedy = format!(
-                    "mount its volume, and restart it. If the volume is lost, run `leasehold \
-                     cluster replace {name} {}`",
-                    new.address
+                    "mount its volume, and restart it. If the volume is lost, run `{}`",
+                    command_line("cluster replace", &[name, &new.address], "")
                 );
                 let problem = format!("{name} has lost its disk");
                 self.add(self.impact(), "DISK_LOST", [name, &problem, &remedy]);
@@ -102,7 +101,7 @@ impl Checks<'_> {
         let mut own = reports().filter_map(|it| it.peer_addresses.get_key_value(&it.node_id));
         if own.any(|(id, address)| reports().any(|other| other.has_stale_address(*id, address))) {
             let present = addresses(self.nodes().filter(|it| it.member().is_some()));
-            let remedy = format!("run `leasehold cluster readdress {present}`");
+            let remedy = format!("run `{}`", command_line("cluster readdress", &present, ""));
             let problem = "some nodes have new addresses that their peers do not know";
             self.add(self.impact(), "MOVED", ["", problem, &remedy]);
         }
@@ -136,8 +135,8 @@ impl Checks<'_> {
                 _ if server.node.as_ref().is_none_or(|it| it.is_removed()) => unknown.push(server),
                 // Do not suggest `add` for a node that should replace a voter.
                 _ if self.voters().all(|it| self.is_working(it.node_id) && it.name != *name) => {
-                    let remedy =
-                        format!("to make it a voter, run `leasehold cluster add {address}`");
+                    let add = command_line("cluster add", &[address], "");
+                    let remedy = format!("to make it a voter, run `{add}`");
                     self.add(
                         Warning,
                         "NOT_VOTING",

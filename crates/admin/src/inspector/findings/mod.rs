@@ -14,6 +14,7 @@ use std::fmt;
 use leasehold_api::duration_from_response;
 use leasehold_api::pb::admin::v1::{Certificate, PingResponse};
 use leasehold_client::ClientConfig;
+use leasehold_types::command_line;
 use serde::Serialize;
 
 use super::survey::{Server, cluster_conflict, newest_report};
@@ -209,10 +210,12 @@ impl<'a> Checks<'a> {
             self.voters().filter_map(|it| self.successor(it).or(self.server(it.node_id))),
         );
         let single = if self.voters().count() == 1 { " --single" } else { "" };
+        let options = format!("{single}{options} --grace-period DURATION");
+        let operands = [&["-"], &nodes[..]].concat();
+        let restore = command_line("cluster restore", &operands, options.trim_start());
         format!(
             "create a new cluster. First run `leasehold cluster backup --local - > \
-             survivor.backup`. Then, for {old}: stop the node, {EMPTY}. Then run `leasehold \
-             cluster restore - {nodes}{single}{options} --grace-period DURATION < \
+             survivor.backup`. Then, for {old}: stop the node, {EMPTY}. Then run `{restore} < \
              survivor.backup`. {GRACE}"
         )
     }
@@ -262,8 +265,8 @@ fn spare_voters(working: usize, quorum: usize, calls: impl Fn(usize, usize) -> b
     fatal.map(u32::count_ones).min().unwrap_or(0).saturating_sub(1)
 }
 
-fn addresses<'a>(servers: impl Iterator<Item = &'a Server>) -> String {
-    Vec::from_iter(servers.map(|server| &*server.address)).join(" ")
+fn addresses<'a>(servers: impl Iterator<Item = &'a Server>) -> Vec<&'a str> {
+    servers.map(|server| &*server.address).collect()
 }
 
 fn comma_separated(items: impl Iterator<Item = impl ToString>) -> String {
@@ -277,12 +280,4 @@ fn group_by_value<'a>(values: impl Iterator<Item = (String, &'a str)>) -> (usize
     values.for_each(|(value, name)| groups.entry(value).or_default().push(name));
     let each = groups.iter().map(|(value, names)| format!("{value} ({})", names.join(", ")));
     (groups.len(), comma_separated(each))
-}
-
-/// Quotes a name for a command that an operator copies into a shell. Clients choose the names.
-fn shell_word(name: &str) -> String {
-    match name.chars().all(|it| it.is_ascii_alphanumeric() || "/_-.:".contains(it)) {
-        true => name.to_owned(),
-        false => format!("'{}'", name.replace('\'', r"'\''")),
-    }
 }

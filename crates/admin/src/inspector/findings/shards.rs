@@ -1,10 +1,10 @@
 //! Checks that the shards of the client libraries have owners, and that their workers are healthy.
 
 use leasehold_api::pb::admin::v1::ShardGroup;
-use leasehold_types::WORKERS_INFIX;
+use leasehold_types::{WORKERS_INFIX, command_line};
 
 use super::Severity::Warning;
-use super::{Checks, comma_separated, shell_word};
+use super::{Checks, comma_separated};
 
 impl Checks<'_> {
     /// These findings are warnings, because an application's problem must not hold up the
@@ -14,8 +14,7 @@ impl Checks<'_> {
         let newest = current.max_by_key(|it| it.member().map(|node| node.applied_index));
         for group in newest.iter().flat_map(|node| &node.answer.degraded_groups) {
             let ShardGroup { name, shards, unowned_shards, workers, limited_workers, .. } = group;
-            let list =
-                format!("`leasehold list {}`", shell_word(&format!("{name}{WORKERS_INFIX}")));
+            let list = command_line("list", &[format!("{name}{WORKERS_INFIX}")], "");
             if *limited_workers > 0 {
                 let mut each = Vec::from_iter(&group.capacities);
                 each.sort();
@@ -31,7 +30,7 @@ impl Checks<'_> {
                 let problem =
                     format!("{unowned_shards} of the {shards} shards of {name} have no owner");
                 let remedy = format!(
-                    "add workers, or raise their at_most; {list} shows the limits. A lock-delay \
+                    "add workers, or raise their at_most; `{list}` shows the limits. A lock-delay \
                      also keeps a shard free"
                 );
                 self.add(Warning, "SHARDS_UNOWNED", ["", &problem, &remedy]);

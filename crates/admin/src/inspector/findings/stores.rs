@@ -2,7 +2,9 @@
 
 use leasehold_client::StoreStatus;
 use leasehold_clock::first_token_now;
-use leasehold_types::{StoreRefusal, UNBOUND_CAUSE, UNBOUND_REMEDY, UNFINISHED_RESTORE_REMEDY};
+use leasehold_types::{
+    StoreRefusal, UNBOUND_CAUSE, UNBOUND_REMEDY, UNFINISHED_RESTORE_REMEDY, command_line,
+};
 
 use super::Severity::{Degraded, Down, Warning};
 use super::{Checks, group_by_value};
@@ -16,8 +18,8 @@ impl Checks<'_> {
         let silent = Vec::from_iter(stores().filter(|it| it.error.is_some()));
         self.report_unresponsive(impact, "the store does not respond", &silent);
         let id = if self.cluster_id.is_empty() { pinned } else { self.cluster_id };
-        let adopt =
-            format!("`leasehold data adopt {}`", if id.is_empty() { "CLUSTER" } else { id });
+        let cluster = if id.is_empty() { "CLUSTER" } else { id };
+        let adopt = format!("`{}`", command_line("data adopt", &[cluster], ""));
         // A node that lags does not know the last token.
         let last_token = self.nodes().filter_map(|it| it.commit.clone()?.ok()?.last_token).max();
         let database = |it: &Server| Some(it.store.as_ref()?.0.as_ref().ok()?.database_id);
