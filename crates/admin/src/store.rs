@@ -1,7 +1,5 @@
 //! Admin operations on a store: binding, pruning, and repair after data loss or a forged token.
 
-use std::collections::BTreeMap;
-
 use leasehold_api::duration_from_response;
 use leasehold_api::pb::admin::v1::{BackupResponse, NodeInfoRequest, NodeInfoResponse};
 use leasehold_api::pb::store::v1 as pb;
@@ -9,16 +7,15 @@ use leasehold_api::pb::store::v1::store_admin_service_client::StoreAdminServiceC
 use leasehold_client::internal::{
     call_store, check_one_database, next_page, store_with_cluster_id, without_own_tokens,
 };
-use leasehold_client::{Error as RequestError, Listing, ResourceStatus, StoreClient, StoreStatus};
+use leasehold_client::{Error as RequestError, StoreClient, StoreStatus};
 use leasehold_net::Channel;
-use leasehold_types::{
-    AccessRefusal, ClaimAnswer, ClaimState, StoreRefusal, check_prune_prefix, resource_of_slot,
-};
+use leasehold_types::{AccessRefusal, StoreRefusal, check_prune_prefix, resource_of_slot};
 use serde::Serialize;
 use tonic::{Code, Response, Status};
 
 use crate::error::Error;
 use crate::handle::Admin;
+use crate::live_leases::{LiveLeases, OldestLease};
 use crate::membership::ClusterMembers;
 use crate::witness::Replaces;
 
@@ -75,27 +72,6 @@ pub struct PruneResult {
     /// The lease that keeps the floor from rising further. `None` if no lease under the prefix
     /// does.
     pub oldest_lease: Option<OldestLease>,
-}
-
-/// The live lease with the smallest token under a prefix. That token is the floor.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct OldestLease {
-    /// The lease's resource.
-    pub resource: String,
-    /// The lease's holder.
-    pub holder: String,
-}
-
-/// The result of [`Admin::live_leases`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LiveLeases {
-    /// The cluster that has granted the leases.
-    pub cluster_id: String,
-    /// The cluster's next token when the listing began. The listing has every resource with a live
-    /// lease below this token.
-    pub next_token: u64,
-    /// For each resource that has a lease, the token of its oldest one.
-    pub oldest_tokens: BTreeMap<String, u64>,
 }
 
 impl Admin {
@@ -216,17 +192,6 @@ impl Admin {
         })
     }
 
-    /// Lists the leases that a prune of the prefix must not fence off.
-    pub async fn live_leases(&self, prefix: &str) -> Result<LiveLeases, Error> {
-        check_prune_prefix(prefix)?;
-        let admin = self.pinned_to_cluster().await?;
-        let Listing { resources, next_fencing_token: next_token, .. } =
-            admin.client()?.list(prefix).await?;
-        let oldest_tokens =
-            oldest_leases(resources).map(|(token, lease)| (lease.resource, token)).collect();
-        Ok(LiveLeases { cluster_id: admin.config.cluster_id, next_token, oldest_tokens })
-    }
-
     /// Raises the floor of a prefix as far as the live leases allow, and deletes the lower
     /// high-water marks of resources without data. Stale tokens stay refused, and live leases stay
     /// accepted.
@@ -234,16 +199,15 @@ impl Admin {
         check_prune_prefix(prefix)?;
         check_one_database(store).await?;
         let admin = self.pinned_to_cluster().await?;
-        let mut listing = admin.client()?.list(prefix).await;
+        let mut listing = admin.list_oldest(prefix, 0).await;
         if let Err(RequestError::Denied(AccessRefusal::NotAllowed { permission, .. })) =
             &mut listing
         {
             // This permission includes `inspect`, and the next call needs it anyway.
             *permission = "prune".into();
         }
-        let Listing { resources, next_fencing_token: next_token, .. } = listing?;
-        let (floor, oldest_lease) = prune_floor(oldest_leases(resources), next_token);
-        let (prefix, cluster_id) = (prefix.to_owned(), admin.config.cluster_id);
+        let LiveLeases { cluster_id, floor, oldest_lease, .. } = listing?;
+        let prefix = prefix.to_owned();
         let mut result =
             PruneResult { prefix: prefix.clone(), floor, deleted: 0, kept: 0, oldest_lease };
         let mut request = pb::PruneRequest { prefix, floor, cluster_id, page_token: String::new() };
@@ -392,36 +356,4 @@ pub(crate) async fn call_any_store<
         }
     };
     call_store(store, attempt).await?
-}
-
-/// The oldest lease of each resource that has one, and its token.
-fn oldest_leases(resources: Vec<ResourceStatus>) -> impl Iterator<Item = (u64, OldestLease)> {
-    // The first lease of a resource is its oldest, and has its smallest token.
-    resources.into_iter().filter_map(|it| match it.lease {
-        Some(ClaimAnswer { state: ClaimState::Held { token }, resource, holder, .. }) => {
-            let (resource, holder) = (resource.to_string(), holder.to_string());
-            Some((token.get(), OldestLease { resource, holder }))
-        }
-        _ => None,
-    })
-}
-
-/// The highest floor that refuses no live lease, and the lease that determines it.
-///
-/// The floor never exceeds the listing's `next_token`, because a listing of several pages can miss
-/// a lease that was granted after its first page.
-fn prune_floor<L>(leases: impl IntoIterator<Item = (u64, L)>, next_token: u64) -> (u64, Option<L>) {
-    let oldest = leases.into_iter().filter(|it| it.0 < next_token).min_by_key(|it| it.0);
-    oldest.map_or((next_token, None), |(token, lease)| (token, Some(lease)))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::prune_floor;
-
-    #[test]
-    fn the_prune_floor_is_the_oldest_live_token_but_at_most_the_next_token() {
-        assert_eq!(prune_floor([(7, "a"), (5, "b"), (11, "c")], 10), (5, Some("b")));
-        assert_eq!(prune_floor([(11, "c")], 10), (10, None));
-    }
 }

@@ -67,11 +67,14 @@ pub(crate) struct Failure {
     pub(crate) message: String,
     /// Whether a request failed with an unknown outcome.
     pub(crate) may_have_applied: bool,
+    /// Whether the user expects this failure, so that only the exit code reports it.
+    pub(crate) is_silent: bool,
 }
 
 impl Failure {
     pub(crate) fn new(code: u8, reason: &'static str, message: impl fmt::Display) -> Self {
-        Self { code, reason, message: message.to_string(), may_have_applied: false }
+        let message = message.to_string();
+        Self { code, reason, message, may_have_applied: false, is_silent: false }
     }
 
     /// A failure with exit code 1.

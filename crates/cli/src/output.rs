@@ -41,7 +41,8 @@ impl Format {
             return shown.iter().try_for_each(|one| self.show(one));
         }
         let texts: Vec<_> = shown.iter().map(Show::text).collect();
-        let lines = || texts.iter().flat_map(|text| text.lines());
+        let rows = Vec::from_iter(texts.iter().flat_map(|text| text.lines()).map(quote_cells));
+        let lines = || rows.iter().map(String::as_str);
         let columns = lines().map(|line| line.split('\t').count()).max().unwrap_or(usize::MAX);
         let header = header.split('\t').take(columns).collect::<Vec<_>>().join("\t");
         print_line(&align_columns([&*header].into_iter().chain(lines())))
@@ -59,6 +60,20 @@ impl Format {
         };
         say(&line);
     }
+}
+
+/// Quotes each cell whose spaces could be mistaken for the gap between two columns.
+fn quote_cells(row: &str) -> String {
+    let cells = row.split('\t').map(|cell| match cell.contains("  ") || cell.trim() != cell {
+        true => format!("{cell:?}"),
+        false => cell.to_owned(),
+    });
+    Vec::from_iter(cells).join("\t")
+}
+
+/// Quotes a name unless it is one word, so that it cannot imitate the sentence around it.
+pub(crate) fn as_one_word(name: &str) -> String {
+    if name.is_empty() || name.contains([' ', '"']) { format!("{name:?}") } else { name.to_owned() }
 }
 
 /// Aligns tab-separated lines into columns.
@@ -84,13 +99,27 @@ pub(crate) fn print_line(text: &str) -> Result<(), Failure> {
 pub(crate) fn print_bytes(bytes: &[u8]) -> Result<(), Failure> {
     let mut stdout = io::stdout().lock();
     let written = stdout.write_all(bytes).and_then(|()| stdout.flush());
-    written.map_err(|error| {
-        Failure::new(crate::exit::OTHER, "OUTPUT_FAILED", format!("stdout: {error}"))
+    written.map_err(|error| Failure {
+        // The reader has seen enough, as in `| head`.
+        is_silent: error.kind() == io::ErrorKind::BrokenPipe,
+        ..Failure::new(crate::exit::OTHER, "OUTPUT_FAILED", format!("stdout: {error}"))
     })
 }
 
 /// Prints a line on stderr. Drops the line if the disk is full, or the pipe is closed or blocked.
 pub(crate) use leasehold_host::say;
+
+/// Whether a person reads stderr now.
+pub(crate) fn is_interactive() -> bool {
+    io::stderr().is_terminal()
+}
+
+/// Prints progress or a routine notice, but only on a terminal, because cron mails all output.
+pub(crate) fn say_if_interactive(line: &str) {
+    if is_interactive() {
+        say(line);
+    }
+}
 
 pub(crate) fn ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
@@ -108,6 +137,11 @@ pub(crate) fn rfc3339(time_ms: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn a_cell_cannot_imitate_several_columns() {
+        assert_eq!(super::quote_cells("a b\tx  cn:root\t c"), "a b\t\"x  cn:root\"\t\" c\"");
+    }
+
     #[test]
     fn columns_line_up_and_no_line_ends_in_spaces() {
         assert_eq!(super::align_columns(["a\tbb\tc", "aaa\tb\t"]), "a    bb  c\naaa  b");

@@ -5,8 +5,9 @@ use leasehold_api::pb::store::v1::StatusRequest;
 use leasehold_api::pb::store::v1::store_service_client::StoreServiceClient;
 pub use leasehold_net::{Channel, Runtime, Tokio};
 pub use leasehold_types::with_causes;
-use leasehold_types::{Address, ClusterId, Fault};
+use leasehold_types::{Address, ClusterId, Fault, FencingToken};
 
+pub use crate::config::{file_setting, parse_endpoints, split_endpoints};
 use crate::error::{Error, Loss};
 pub use crate::error::{outcome_unknown, unreadable};
 pub use crate::lease::acquire::TTL_DEFAULT;
@@ -15,12 +16,14 @@ use crate::lease::client::Client;
 use crate::lease::guard::LeaseGuard;
 use crate::lease::nesting;
 use crate::lease::session::EndRequest;
+use crate::lease::unary::Listing;
 pub use crate::lease::validity::{Moment, Validity, valid_until_from_response};
 pub use crate::random::Random;
 pub use crate::recipes::shards::Offer;
 use crate::recipes::shards::Shards;
 pub use crate::sql::fence::{SqlFailure, SqlFence, SqlPrune};
 use crate::store::client::StoreClient;
+use crate::store::types::Entry;
 use crate::transport::channels::Link;
 use crate::transport::identity::Purpose;
 pub use crate::transport::identity::find_conflict;
@@ -62,6 +65,34 @@ pub async fn address_of_store(store: &StoreClient) -> Result<Address, Error> {
         Ok(address)
     };
     store.retrier().call(None, attempt, |_| true).await
+}
+
+/// Reads one page of [`Client::list_of`], and advances `page_token`. The token is empty before the
+/// first page, and after the last one.
+///
+/// # Errors
+/// As for `list_of`.
+pub async fn page_of_resources(
+    client: &Client,
+    prefix: &str,
+    principal: &str,
+    page_token: &mut String,
+) -> Result<Listing, Error> {
+    client.list_page(prefix, principal, page_token).await
+}
+
+/// Reads one page of [`StoreClient::list`], and advances `page_token` as [`page_of_resources`] does.
+///
+/// # Errors
+/// As for `list`.
+pub async fn page_of_entries(
+    store: &StoreClient,
+    resource: &str,
+    prefix: &str,
+    token: Option<FencingToken>,
+    page_token: &mut String,
+) -> Result<Vec<Entry>, Error> {
+    store.list_page(resource, prefix, token, page_token).await
 }
 
 /// Returns a clone of `store` that sends this cluster id with its tokens.

@@ -95,6 +95,7 @@ pub(crate) async fn run(common: &Common, args: &AcquireArgs) -> Result<Exit, Fai
         proof: lease.proof().map(|proof| proof.to_string()),
     };
     if let Err(unwritable) = print(common, line.clone(), &mut signals).await {
+        let unwritable = Failure { is_silent: false, ..unwritable };
         // Release the lease here, because its token was not printed and nobody else can release it.
         return Err(match await_release(lease.release(), common.timeout).await {
             Ok(()) => unwritable,

@@ -1,5 +1,9 @@
 //! `leasehold list`: lists the resources that are held.
 
+use std::sync::atomic::Ordering;
+
+use leasehold_client::internal::page_of_resources;
+
 use super::get::{HEADER, OwnedClaim, Resource};
 use crate::common::Common;
 use crate::exit::{Exit, Failure};
@@ -8,6 +12,8 @@ use crate::exit::{Exit, Failure};
 ///
 /// Prints one line per resource, sorted by name, with the columns of `get` for its oldest lease.
 /// Resources in lock-delay are listed too, and so are free ones with disconnected waiters.
+///
+/// Lines are printed as they arrive. If the exit code is not 0, the list is incomplete.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -27,11 +33,22 @@ pub(crate) struct ListArgs {
 
 pub(crate) async fn run(common: &Common, args: &ListArgs) -> Result<Exit, Failure> {
     let principal = args.principal.as_ref().map_or("", |it| it.as_str());
-    let listing = common.client()?.list_of(&args.prefix, principal).await?;
-    let (all, output) = (listing.resources.iter(), common.output);
-    match args.principal {
-        Some(_) => output.show_table(HEADER, &Vec::from_iter(all.map(OwnedClaim::from)))?,
-        None => output.show_table(HEADER, &Vec::from_iter(all.map(Resource::from)))?,
+    let (client, output) = (common.client()?, common.output);
+    let (mut page_token, mut has_printed) = (String::new(), false);
+    loop {
+        let page = page_of_resources(&client, &args.prefix, principal, &mut page_token).await?;
+        common.is_under_way.store(true, Ordering::Relaxed);
+        let (all, is_last) = (page.resources.iter(), page_token.is_empty());
+        // A terminal gets a table for each page, and a lone header only if the list is empty.
+        if !page.resources.is_empty() || is_last && !has_printed {
+            match args.principal {
+                Some(_) => output.show_table(HEADER, &Vec::from_iter(all.map(OwnedClaim::from)))?,
+                None => output.show_table(HEADER, &Vec::from_iter(all.map(Resource::from)))?,
+            }
+            has_printed = true;
+        }
+        if is_last {
+            return Ok(Exit::Done);
+        }
     }
-    Ok(Exit::Done)
 }

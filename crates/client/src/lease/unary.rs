@@ -286,25 +286,36 @@ impl Client {
     /// As for `list`. Filtering by principal also fails with [`Error::Denied`] if the client lacks
     /// the `force` permission.
     pub async fn list_of(&self, prefix: &str, principal: &str) -> Result<Listing, Error> {
-        let mut resources = Vec::new();
-        let mut first = None;
         let mut page_token = String::new();
-        loop {
-            let (prefix, token) = (prefix.to_owned(), page_token.clone());
-            let (principal, page_size) = (principal.to_owned(), PAGE_SIZE);
-            let request = pb::ListRequest { prefix, page_size, page_token: token, principal };
-            let call =
-                self.ask(Purpose::Read, request, |mut to, it| async move { to.list(it).await });
-            let page = call.await?;
-            let (revision, next_token) =
-                *first.get_or_insert((Revision(page.revision), page.next_fencing_token));
-            for state in page.resources {
-                resources.push(resource_status(state).map_err(unreadable)?);
-            }
-            if !next_page(&mut page_token, page.next_page_token)? {
-                return Ok(Listing { resources, revision, next_fencing_token: next_token });
-            }
+        let mut listing = self.list_page(prefix, principal, &mut page_token).await?;
+        while !page_token.is_empty() {
+            let page = self.list_page(prefix, principal, &mut page_token).await?;
+            listing.resources.extend(page.resources);
         }
+        Ok(listing)
+    }
+
+    /// Reads one page of [`list_of`](Self::list_of), and advances `page_token`. The token is empty
+    /// before the first page, and after the last one.
+    pub(crate) async fn list_page(
+        &self,
+        prefix: &str,
+        principal: &str,
+        page_token: &mut String,
+    ) -> Result<Listing, Error> {
+        let request = pb::ListRequest {
+            prefix: prefix.to_owned(),
+            page_size: PAGE_SIZE,
+            page_token: page_token.clone(),
+            principal: principal.to_owned(),
+        };
+        let call = self.ask(Purpose::Read, request, |mut to, it| async move { to.list(it).await });
+        let page = call.await?;
+        let resources: Result<_, _> = page.resources.into_iter().map(resource_status).collect();
+        let resources = resources.map_err(unreadable)?;
+        next_page(page_token, page.next_page_token)?;
+        let (revision, next_fencing_token) = (Revision(page.revision), page.next_fencing_token);
+        Ok(Listing { resources, revision, next_fencing_token })
     }
 
     /// The id of the cluster that this client uses. Waits until one of its nodes responds.

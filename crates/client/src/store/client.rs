@@ -225,22 +225,9 @@ impl StoreClient {
         token: Option<FencingToken>,
     ) -> Result<Vec<Entry>, Error> {
         let list = |store: Self, token: Option<FencingToken>, mut deadline| async move {
-            let ((cluster_id, proof), mut entries) = (store.grant(), Vec::new());
-            let mut page_token = String::new();
+            let (mut entries, mut page_token) = (Vec::new(), String::new());
             loop {
-                let request = |database_id| pb::ListRequest {
-                    resource: resource.to_owned(),
-                    prefix: prefix.to_owned(),
-                    page_size: PAGE_SIZE,
-                    page_token: page_token.clone(),
-                    token: token.map(FencingToken::get),
-                    cluster_id: cluster_id.clone(),
-                    proof: proof.clone(),
-                    database_id,
-                };
-                let call =
-                    store.read(deadline, request, |mut to, it| async move { to.list(it).await });
-                let page = call.await?;
+                let page = store.read_page(resource, prefix, token, &page_token, deadline).await?;
                 entries.extend(page.entries.into_iter().map(Entry::from));
                 if !next_page(&mut page_token, page.next_page_token)? {
                     return Ok(entries);
@@ -249,6 +236,46 @@ impl StoreClient {
             }
         };
         self.with_best_token(resource, token, list).await
+    }
+
+    /// Reads one page of [`list`](Self::list), and advances `page_token`. That token is empty
+    /// before the first page, and after the last one.
+    pub(crate) async fn list_page(
+        &self,
+        resource: &str,
+        prefix: &str,
+        token: Option<FencingToken>,
+        page_token: &mut String,
+    ) -> Result<Vec<Entry>, Error> {
+        let at = page_token.as_str();
+        let read = |store: Self, token, deadline| async move {
+            store.read_page(resource, prefix, token, at, deadline).await
+        };
+        let page = self.with_best_token(resource, token, read).await?;
+        next_page(page_token, page.next_page_token)?;
+        Ok(page.entries.into_iter().map(Entry::from).collect())
+    }
+
+    async fn read_page(
+        &self,
+        resource: &str,
+        prefix: &str,
+        token: Option<FencingToken>,
+        page_token: &str,
+        deadline: Instant,
+    ) -> Result<pb::ListResponse, Error> {
+        let (cluster_id, proof) = self.grant();
+        let request = |database_id| pb::ListRequest {
+            resource: resource.to_owned(),
+            prefix: prefix.to_owned(),
+            page_size: PAGE_SIZE,
+            page_token: page_token.to_owned(),
+            token: token.map(FencingToken::get),
+            cluster_id: cluster_id.clone(),
+            proof: proof.clone(),
+            database_id,
+        };
+        self.read(deadline, request, |mut to, it| async move { to.list(it).await }).await
     }
 
     /// Reads with `token`, or else with a token that this process has for the resource. If the store

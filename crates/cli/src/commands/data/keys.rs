@@ -1,16 +1,18 @@
 //! The verbs of `leasehold data` that read and write keys.
 
 use std::io::Read;
+use std::sync::atomic::Ordering;
 
+use leasehold_client::internal::page_of_entries;
 use leasehold_client::{Entry, Mutation, StoreClient, WriteResult};
-use leasehold_types::FencingToken;
+use leasehold_types::{BadField, FencingToken, VALUE_BYTES_MAX, trim_input};
 use serde::Serialize;
 
 use crate::common::Common;
-use crate::connect;
 use crate::exit::{Exit, Failure, NOT_ALLOWED, OTHER, with_advice};
 use crate::lock::environment::OuterLease;
-use crate::output::{Format, Show, print_bytes};
+use crate::output::{Format, Show, print_bytes, print_line};
+use crate::token::parse_token;
 
 #[derive(Debug, clap::Args)]
 struct ProofArg {
@@ -24,8 +26,8 @@ struct ProofArg {
 struct WriteArgs {
     /// The lease's token [default: the token of a surrounding `leasehold lock` of this resource or
     /// slot]
-    #[arg(long, allow_negative_numbers = true)]
-    token: Option<u64>,
+    #[arg(long, value_parser = parse_token, allow_negative_numbers = true)]
+    token: Option<FencingToken>,
     #[command(flatten)]
     proof: ProofArg,
     /// Sequence number of this write under its token, so that a retry is not applied twice; 0 for
@@ -79,8 +81,8 @@ pub(super) struct GetArgs {
     key: String,
     /// Before reading, make the store refuse smaller tokens: no earlier holder can then change the
     /// value [default: the token of a surrounding `leasehold lock` of this resource or slot]
-    #[arg(long, allow_negative_numbers = true)]
-    token: Option<u64>,
+    #[arg(long, value_parser = parse_token, allow_negative_numbers = true)]
+    token: Option<FencingToken>,
     #[command(flatten)]
     proof: ProofArg,
     /// If the key does not exist, print this value and exit with 0
@@ -97,8 +99,8 @@ pub(super) struct ListArgs {
     prefix: String,
     /// Before reading, make the store refuse smaller tokens [default: the token of a surrounding
     /// `leasehold lock` of this resource or slot]
-    #[arg(long, allow_negative_numbers = true)]
-    token: Option<u64>,
+    #[arg(long, value_parser = parse_token, allow_negative_numbers = true)]
+    token: Option<FencingToken>,
     #[command(flatten)]
     proof: ProofArg,
 }
@@ -156,7 +158,7 @@ pub(super) struct Store<'a> {
 impl Store<'_> {
     /// The client for a request under `lease`.
     fn client(&self, lease: Option<&OuterLease>, given: &ProofArg) -> Result<StoreClient, Failure> {
-        let given = given.proof.as_deref().filter(|hex| !hex.is_empty());
+        let given = given.proof.as_deref().map(trim_input).filter(|hex| !hex.is_empty());
         let proof = lease.and_then(|lease| lease.proof).or(given.map(str::parse).transpose()?);
         Ok(self.common.store_client(&self.common.cluster_id)?.with_proof(proof))
     }
@@ -165,16 +167,16 @@ impl Store<'_> {
     fn reader(
         &self,
         resource: &str,
-        given: Option<u64>,
+        given: Option<FencingToken>,
         proof: &ProofArg,
     ) -> Result<(StoreClient, Option<FencingToken>), Failure> {
-        let lease = match outer_lease(resource, given) {
+        let lease = match outer_lease(OuterLease::all()?, resource, given) {
             // The lease on one slot does not cover the whole resource, which anyone may read.
             Err(_) if given.is_none() => None,
             lease => lease?,
         };
         let token = given.or(lease.as_ref().map(|lease| lease.token));
-        Ok((self.client(lease.as_ref(), proof)?, token.map(connect::token).transpose()?))
+        Ok((self.client(lease.as_ref(), proof)?, token))
     }
 
     pub(super) async fn put(&self, args: &ValueArgs) -> Result<Exit, Failure> {
@@ -202,13 +204,13 @@ impl Store<'_> {
         write: &WriteArgs,
         mutation: Option<(Mutation, Option<u64>)>,
     ) -> Result<Exit, Failure> {
-        let lease = outer_lease(resource, write.token)?;
+        let lease = outer_lease(OuterLease::all()?, resource, write.token)?;
         let token = match (&lease, write.token) {
             (Some(lease), _) if lease.is_shared => Err(Failure::usage(format!(
                 "the lease on {resource} is shared, and allows only reads; lock it without \
                  --shared to write"
             ))),
-            (&Some(OuterLease { token, .. }), _) | (None, Some(token)) => connect::token(token),
+            (&Some(OuterLease { token, .. }), _) | (None, Some(token)) => Ok(token),
             (None, None) => Err(Failure::usage(
                 "no token given: pass --token with the token that `leasehold acquire` printed",
             )),
@@ -247,11 +249,21 @@ impl Store<'_> {
 
     pub(super) async fn list(&self, args: &ListArgs) -> Result<Exit, Failure> {
         let (client, token) = self.reader(&args.resource, args.token, &args.proof)?;
-        let entries = client.list(&args.resource, &args.prefix, token).await;
-        for entry in entries.map_err(|error| read_failure(error, token))? {
-            self.common.output.show(&EntryOutput::from(entry))?;
+        let (ListArgs { resource, prefix, .. }, mut page_token) = (args, String::new());
+        loop {
+            let page = page_of_entries(&client, resource, prefix, token, &mut page_token).await;
+            let page = page.map_err(|error| read_failure(error, token))?;
+            self.common.is_under_way.store(true, Ordering::Relaxed);
+            for entry in page {
+                match self.common.output {
+                    Format::Text | Format::Csv => print_line(&entry.key)?,
+                    Format::Json => Format::Json.show(&EntryOutput::from(entry))?,
+                }
+            }
+            if page_token.is_empty() {
+                return Ok(Exit::Done);
+            }
         }
-        Ok(Exit::Done)
     }
 }
 
@@ -268,8 +280,12 @@ fn read_failure(error: leasehold_client::Error, token: Option<FencingToken>) -> 
 ///
 /// # Errors
 /// The lease is for a slot, but `resource` names the whole resource.
-fn outer_lease(resource: &str, given: Option<u64>) -> Result<Option<OuterLease>, Failure> {
-    let mut leases = OuterLease::all().into_iter();
+fn outer_lease(
+    leases: Vec<OuterLease>,
+    resource: &str,
+    given: Option<FencingToken>,
+) -> Result<Option<OuterLease>, Failure> {
+    let mut leases = leases.into_iter();
     let is_for_it = |lease: &OuterLease| lease.fenced_as == resource || lease.resource == resource;
     match leases.find(|lease| is_for_it(lease) && given.is_none_or(|token| token == lease.token)) {
         Some(OuterLease { fenced_as, .. }) if fenced_as != resource => {
@@ -287,7 +303,11 @@ fn read_value(argument: &str) -> Result<Vec<u8>, Failure> {
         return Ok(argument.as_bytes().to_vec());
     }
     let mut bytes = Vec::new();
-    let read = std::io::stdin().lock().read_to_end(&mut bytes);
+    let read = std::io::stdin().lock().take(VALUE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes);
     read.map_err(|error| Failure::other(format!("cannot read standard input: {error}")))?;
+    if bytes.len() > VALUE_BYTES_MAX {
+        let got = format!("more than {VALUE_BYTES_MAX} bytes on standard input");
+        return Err(BadField::new("value", got, "at most 1 MiB; split it into several keys").into());
+    }
     Ok(bytes)
 }

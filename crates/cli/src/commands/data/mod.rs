@@ -10,6 +10,7 @@ mod psql;
 use std::path::PathBuf;
 
 use leasehold_admin::{Adoption, LoweredFloor, MarkReset, Replaces};
+use leasehold_types::trim_input;
 
 use crate::backup::TargetArgs;
 use crate::common::Common;
@@ -80,6 +81,8 @@ enum DataCommand {
     /// an array of bytes if it is not UTF-8), version, token
     Get(GetArgs),
     /// Print the keys of a resource, one per line. JSON, for each key: key, value, version, token
+    ///
+    /// Keys are printed as they arrive. If the exit code is not 0, the list is incomplete.
     List(ListArgs),
     /// Remove a key; succeeds even if the key does not exist
     Delete(DeleteArgs),
@@ -145,10 +148,12 @@ Examples:
     /// The token of the oldest live lease under the prefix becomes the prefix's floor. The store
     /// refuses smaller tokens there, and deletes each mark below the floor whose resource has no
     /// data. With --database, the floor is just above the highest mark, but at most the cluster's
-    /// next token. The resources with a live lease are exempt from it.
+    /// next token. The 10,000 resources with the oldest live leases are exempt from it. The next
+    /// oldest lease limits it.
     ///
     /// Current holders are not affected. The command can be interrupted and run again. JSON:
-    /// prefix, floor, deleted, kept, oldest_lease (resource, holder; null with --database)
+    /// prefix, floor, deleted, kept, oldest_lease (resource, holder; null if no lease limits the
+    /// floor)
     #[command(after_long_help = "\
 Examples:
   leasehold data prune orders/
@@ -250,6 +255,7 @@ pub(crate) async fn run(common: &Common, args: &DataArgs) -> Result<Exit, Failur
         }
         DataCommand::Adopt { cluster, binding: BindingArgs { confirmation, replaces } } => {
             let (admin, store) = (common.cluster_admin()?, common.store_client("")?);
+            let cluster = trim_input(cluster);
             let adoption = admin.adopt(&store, cluster, confirmation.mistyped, *replaces).await?;
             common.output.show(&adoption)?;
             if adoption.was_bound {

@@ -12,11 +12,13 @@ use super::psql;
 use crate::common::Common;
 use crate::exit::{Exit, Failure, OTHER, UNAVAILABLE, with_advice};
 use crate::outage::{diagnose_cluster, diagnose_store};
-use crate::output::{Show, ms, say};
+use crate::output::{Show, ms, say, say_if_interactive};
 
 const USE_DATABASE: &str =
     "To prune the marks of `leasehold.fence` in your own PostgreSQL, pass --database URL";
 const REPORT_EVERY: Duration = Duration::from_secs(2);
+/// How many held resources a prune of a database can exempt from its floor. Each step sends them all.
+const EXEMPT_MAX: usize = 10_000;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct PruneArgs {
@@ -64,7 +66,9 @@ pub(super) async fn run(common: &Common, args: &PruneArgs) -> Result<Exit, Failu
 }
 
 async fn prune_store(common: &Common, prefix: &str) -> Result<Exit, Failure> {
-    let result = common.cluster_admin()?.prune(&common.store_client("")?, prefix).await?;
+    let report = |text: &str| say_if_interactive(&format!("leasehold: {text}"));
+    let admin = common.cluster_admin()?.on_progress(report);
+    let result = admin.prune(&common.store_client("")?, prefix).await?;
     let pruned = Pruned { result, place: format!("the store at {}", common.store.join(",")) };
     common.output.show(&pruned)?;
     if pruned.result.deleted + pruned.result.kept == 0 {
@@ -81,9 +85,9 @@ struct Step {
 }
 
 async fn prune_database(common: &Common, prefix: &str, url: &str) -> Result<Exit, Failure> {
-    let LiveLeases { cluster_id, next_token, oldest_tokens } =
-        common.cluster_admin()?.live_leases(prefix).await?;
-    let held = literal(&serde_json::to_string(&oldest_tokens).map_err(Failure::from_error)?);
+    let LiveLeases { cluster_id, floor: floor_max, oldest_lease, exempt } =
+        common.cluster_admin()?.live_leases(prefix, EXEMPT_MAX).await?;
+    let held = literal(&serde_json::to_string(&exempt).map_err(Failure::from_error)?);
     let mut session = Session::start(common, url)?;
     let place = check_database(&mut session, &cluster_id)?;
     let (prefix_literal, mut after) = (literal(prefix), Some(String::new()));
@@ -93,7 +97,7 @@ async fn prune_database(common: &Common, prefix: &str, url: &str) -> Result<Exit
     }
     // No higher than the marks need, so that the wrong cluster cannot lock out new leases.
     let Floor { floor } = session.query(&format!(
-        "select least({next_token}, greatest(0, \
+        "select least({floor_max}, greatest(0, \
            (select max(token::numeric) + 1 from leasehold.mark \
              where starts_with(resource, {prefix_literal})), \
            (select max(floor) from leasehold.prefix_floor \
@@ -109,7 +113,7 @@ async fn prune_database(common: &Common, prefix: &str, url: &str) -> Result<Exit
         ))?;
         (deleted, after) = (deleted + step.deleted, step.next);
         if after.is_some() && reported.elapsed() >= REPORT_EVERY {
-            say(&format!("leasehold: {deleted} marks deleted"));
+            say_if_interactive(&format!("leasehold: {deleted} marks deleted"));
             reported = Instant::now();
         }
     }
@@ -121,7 +125,8 @@ async fn prune_database(common: &Common, prefix: &str, url: &str) -> Result<Exit
         "select count(*) as kept from leasehold.mark where starts_with(resource, {prefix_literal})"
     ))?;
     session.finish()?;
-    let result = PruneResult { prefix: prefix.into(), floor, deleted, kept, oldest_lease: None };
+    let oldest_lease = oldest_lease.filter(|_| floor == floor_max);
+    let result = PruneResult { prefix: prefix.into(), floor, deleted, kept, oldest_lease };
     common.output.show(&Pruned { result, place }).map(|()| Exit::Done)
 }
 
