@@ -121,9 +121,10 @@ impl Admin {
     }
 }
 
-/// Removes the scheme from an address.
+/// Removes the scheme and a final slash from an address.
 pub(crate) fn strip_scheme(address: &str) -> &str {
-    address.split_once("://").map_or(address, |(_, bare)| bare)
+    let bare = address.split_once("://").map_or(address, |(_, bare)| bare);
+    bare.strip_suffix('/').unwrap_or(bare)
 }
 
 /// Formats a duration for display, rounded down to milliseconds.

@@ -9,7 +9,8 @@ use clap::{CommandFactory, FromArgMatches};
 
 use crate::commands::Cli;
 use crate::common;
-use crate::exit::{Failure, USAGE};
+use crate::exit::USAGE;
+use crate::token::parse_token;
 
 /// A command line that was parsed.
 #[derive(Debug)]
@@ -52,7 +53,7 @@ pub fn duration(text: &str) -> Result<Duration, String> {
 
 /// Checks a token as the commands do. The error is the exit code.
 pub fn token(value: u64) -> Result<u64, u8> {
-    crate::connect::token(value).map(|token| token.get()).map_err(|failure: Failure| failure.code)
+    parse_token(&value.to_string()).map(|token| token.get()).map_err(|_| USAGE)
 }
 
 /// The exit code for a usage error.

@@ -4,6 +4,7 @@
 //! Reading order: `common`, `exit`, `output`, and `commands`. Then `lock`, which runs a
 //! program under a lease, and `dev`, which runs a whole cluster.
 
+mod addresses;
 mod backup;
 mod commands;
 mod common;
@@ -19,6 +20,7 @@ mod outage;
 mod output;
 mod process;
 mod signals;
+mod token;
 mod web_ui;
 
 use std::process::ExitCode;
@@ -31,11 +33,14 @@ pub fn main() -> ExitCode {
     if let Err(error) = os::restore_name() {
         output::say(&format!("leasehold: cannot set the name of this process: {error}"));
     }
-    let cli = commands::Cli::from_arguments();
+    let mut cli = commands::Cli::from_arguments();
+    cli.common.split_addresses();
     match commands::run(&cli) {
         Ok(exit) => exit.into(),
         Err(failure) => {
-            cli.common.output.print_error(&failure);
+            if !failure.is_silent {
+                cli.common.output.print_error(&failure);
+            }
             ExitCode::from(failure.code)
         }
     }

@@ -9,7 +9,7 @@ use clap::builder::NonEmptyStringValueParser;
 use futures_util::future::{join_all, try_join_all};
 use leasehold_admin::{ClusterMembers, Error, GracePeriod, InitOptions, Member, Transfer};
 use leasehold_client::{StoreClient, StoreStatus};
-use leasehold_types::{Address, BadField, StoreRefusal};
+use leasehold_types::{BadField, StoreRefusal, command_line};
 use serde::Serialize;
 use tokio::time::timeout;
 
@@ -139,7 +139,6 @@ Examples:
     Add {
         /// Client addresses of the new nodes
         #[arg(required = true, value_name = "HOST:PORT")]
-        #[arg(value_delimiter = ',', value_parser = address)]
         nodes: Vec<String>,
     },
     /// Remove a member, dead or alive. Refused if the remaining members would not have a quorum
@@ -153,7 +152,7 @@ Examples:
         member: String,
         /// Client address of the new node [default: the empty node in --endpoints that has the
         /// member's name, or else the old member's address]
-        #[arg(value_name = "HOST:PORT", value_parser = address)]
+        #[arg(value_name = "HOST:PORT")]
         node: Option<String>,
     },
     /// Repair a cluster whose nodes have kept their disks but changed their addresses. All leases
@@ -168,7 +167,6 @@ Examples:
     Readdress {
         /// Current client addresses of all running nodes, including those that have not moved
         #[arg(required = true, value_name = "HOST:PORT")]
-        #[arg(value_delimiter = ',', value_parser = address)]
         nodes: Vec<String>,
     },
     /// Make another member the leader
@@ -199,16 +197,16 @@ Examples:
 struct InitialNodes {
     /// Client addresses of all nodes of the new cluster
     #[arg(required = true, value_name = "HOST:PORT")]
-    #[arg(value_delimiter = ',', value_parser = address)]
     nodes: Vec<String>,
     /// Confirm that the cluster has only one node. Never use this on a node of a larger cluster
     #[arg(long)]
     single: bool,
 }
 
-fn address(text: &str) -> Result<String, BadField> {
-    let bare = text.split_once("://").map_or(text, |(_, bare)| bare);
-    Address::new("address", bare.trim()).map(|address| address.to_string())
+impl InitialNodes {
+    fn checked(&self, common: &Common) -> Result<Self, BadField> {
+        Ok(Self { nodes: common.addresses(&self.nodes)?, single: self.single })
+    }
 }
 
 /// Options that make it safe for a new cluster to replace an earlier one.
@@ -280,6 +278,7 @@ pub(crate) async fn run(common: &Common, args: &ClusterArgs) -> Result<Exit, Fai
     };
     match &args.verb {
         ClusterCommand::Init { nodes, after, skip_wait } => {
+            let nodes = &nodes.checked(common)?;
             let (above, grace_period, skips_wait) = (after.above, after.grace_period, *skip_wait);
             let mut options =
                 InitOptions { above, grace_period, skips_wait, ..InitOptions::default() };
@@ -299,6 +298,7 @@ pub(crate) async fn run(common: &Common, args: &ClusterArgs) -> Result<Exit, Fai
         }
         ClusterCommand::Backup { target, local } => return back_up(common, target, *local).await,
         ClusterCommand::Restore { backup, nodes, after, holders_stopped } => {
+            let nodes = &nodes.checked(common)?;
             let backup = ClusterBackup::read(backup, common.timeout)?;
             let options = restore_options(&backup, after, *holders_stopped)?;
             let members = init(common, nodes, &options).await?;
@@ -312,10 +312,9 @@ pub(crate) async fn run(common: &Common, args: &ClusterArgs) -> Result<Exit, Fai
                 false => "`leasehold status` shows any remaining grace period".to_owned(),
             };
             say(&format!(
-                "leasehold: {grace_period}; if a store belonged to the lost cluster, run \
-                 `leasehold data adopt {}`. If the store has lost its data, run `leasehold data \
-                 restore` instead",
-                members.cluster_id
+                "leasehold: {grace_period}; if a store belonged to the lost cluster, run `{}`. If \
+                 the store has lost its data, run `leasehold data restore` instead",
+                command_line("data adopt", &[&members.cluster_id], "")
             ));
         }
         ClusterCommand::ShortenGracePeriod { holders_stopped: false, .. } => {
@@ -337,7 +336,7 @@ pub(crate) async fn run(common: &Common, args: &ClusterArgs) -> Result<Exit, Fai
             output.show(&grace_period)?;
         }
         ClusterCommand::Readdress { nodes } => {
-            let members = common.admin().readdress(nodes).await?;
+            let members = common.admin().readdress(&common.addresses(nodes)?).await?;
             show_members(members, "the cluster already has these addresses")?;
         }
         ClusterCommand::TransferLeader { member } => {
@@ -362,6 +361,7 @@ pub(crate) async fn run(common: &Common, args: &ClusterArgs) -> Result<Exit, Fai
             output.show(&Settings(settings))?;
         }
         ClusterCommand::Add { nodes } => {
+            let nodes = &common.addresses(nodes)?;
             let members = common.cluster_admin()?.add_members(nodes).await?;
             show_members(members, &format!("the cluster already has {}", nodes.join(", ")))?;
         }
@@ -370,6 +370,7 @@ pub(crate) async fn run(common: &Common, args: &ClusterArgs) -> Result<Exit, Fai
             show_members(members, &format!("{member} was already removed"))?;
         }
         ClusterCommand::Replace { member, node } => {
+            let node = node.as_deref().map(|node| common.address(node)).transpose()?;
             let members = common.cluster_admin()?.replace_member(member, node.as_deref()).await?;
             show_members(members, &format!("{member} was already replaced"))?;
         }
@@ -472,7 +473,8 @@ impl<'a> NewStore<'a> {
             let failure = Failure::from(error);
             let message = format!(
                 "cluster {id} is initialised, but the store {address} may be unbound: {failure}. \
-                 When the store runs, repeat this command, or run `leasehold data adopt {id}`"
+                 When the store runs, repeat this command, or run `{}`",
+                command_line("data adopt", &[id], "")
             );
             Failure { message, ..failure }
         };
@@ -552,7 +554,7 @@ fn restore_options(
             "--grace-period {} is too short, because these leases may still be held after it ends: \
              {longer}. Use --grace-period {}, or stop their holders and add --holders-stopped",
             format_duration(grace_period),
-            format_duration(backup.longest_ttl())
+            format_duration(backup.longest_ttl()).replace(' ', "")
         )));
     }
     Ok(InitOptions {

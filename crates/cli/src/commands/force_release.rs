@@ -1,11 +1,12 @@
 //! `leasehold force-release`: ends the lease of another client.
 
+use leasehold_types::FencingToken;
 use serde::Serialize;
 
 use crate::common::Common;
-use crate::connect::token;
 use crate::exit::{Exit, Failure, LEASE_LOST};
 use crate::output::Show;
+use crate::token::parse_token;
 
 /// End the lease of a dead client immediately
 ///
@@ -27,8 +28,8 @@ pub(crate) struct ForceReleaseArgs {
     /// Name of the resource
     name: String,
     /// The token of the lease, as `get` shows it
-    #[arg(long, allow_negative_numbers = true)]
-    token: u64,
+    #[arg(long, value_parser = parse_token, allow_negative_numbers = true)]
+    token: FencingToken,
     /// Why the lease is ended
     #[arg(long, value_name = "TEXT")]
     reason: String,
@@ -51,7 +52,7 @@ impl Show for ForceReleaseOutput<'_> {
 }
 
 pub(crate) async fn run(common: &Common, args: &ForceReleaseArgs) -> Result<Exit, Failure> {
-    let (token, admin) = (token(args.token)?, common.cluster_admin()?);
+    let (token, admin) = (args.token, common.cluster_admin()?);
     let answer = admin.force_release(&args.name, token, &args.reason, args.work_stopped).await;
     let revision = answer.map_err(|error| match error.reason_and_exit_code().1 {
         LEASE_LOST if !args.work_stopped => Failure {

@@ -1,6 +1,6 @@
 //! `leasehold health`: checks one server, for container engines and load balancers.
 
-use leasehold_admin::{Error, ServerKind};
+use leasehold_admin::ServerKind;
 
 use crate::common::Common;
 use crate::exit::{Exit, Failure, UNAVAILABLE};
@@ -24,11 +24,12 @@ pub(crate) struct HealthArgs {
 }
 
 pub(crate) async fn run(common: &Common, args: &HealthArgs) -> Result<Exit, Failure> {
-    let HealthArgs { address } = args;
-    let kind = common.admin().health(address).await.map_err(|error| match error {
-        Error::Request(leasehold_client::Error::BadField(bad)) => Failure::usage(bad),
-        why => Failure::new(UNAVAILABLE, "NOT_SERVING", format!("{address}: {why}")),
-    })?;
+    let address = &common.address(&args.address)?;
+    let kind = common
+        .admin()
+        .health(address)
+        .await
+        .map_err(|why| Failure::new(UNAVAILABLE, "NOT_SERVING", format!("{address}: {why}")))?;
     let only = vec![address.clone()];
     let common = Common { endpoints: only.clone(), store: only, ..common.clone() };
     match kind {

@@ -4,8 +4,8 @@
 use leasehold_client::Client;
 use leasehold_types::{ClaimAnswer, FencingToken, HIDDEN_NAME, Refusal, RequestId};
 
-use crate::connect::token;
 use crate::exit::Failure;
+use crate::token::parse_token;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct LeaseArgs {
@@ -16,10 +16,11 @@ pub(super) struct LeaseArgs {
         long,
         env = "LEASEHOLD_TOKEN",
         hide_env_values = true,
+        value_parser = parse_token,
         allow_negative_numbers = true,
         required_unless_present = "request_id"
     )]
-    token: Option<u64>,
+    token: Option<FencingToken>,
     /// The lease's request id, in place of the token; a shared lease needs it
     #[arg(long, value_name = "ID")]
     request_id: Option<RequestId>,
@@ -32,10 +33,10 @@ pub(super) enum LeaseKey {
 }
 
 impl LeaseArgs {
-    pub(super) fn key(&self) -> Result<LeaseKey, Failure> {
+    pub(super) fn key(&self) -> LeaseKey {
         match self.request_id {
-            Some(request) => Ok(LeaseKey::Request(request)),
-            None => token(self.token.unwrap_or_default()).map(LeaseKey::Token),
+            Some(request) => LeaseKey::Request(request),
+            None => LeaseKey::Token(self.token.expect("clap requires one of the two")),
         }
     }
 }

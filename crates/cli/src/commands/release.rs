@@ -43,7 +43,7 @@ impl Show for Release<'_> {
 }
 
 pub(crate) async fn run(common: &Common, args: &ReleaseArgs) -> Result<Exit, Failure> {
-    let (resource, key) = (&args.lease.name, args.lease.key()?);
+    let (resource, key) = (&args.lease.name, args.lease.key());
     let client = common.client()?;
     let (token, was_held, revision) = match key {
         LeaseKey::Token(token) => {

@@ -42,7 +42,7 @@ impl Show for Renewal {
 }
 
 pub(crate) async fn run(common: &Common, args: &RenewArgs) -> Result<Exit, Failure> {
-    let (name, key) = (&args.lease.name, args.lease.key()?);
+    let (name, key) = (&args.lease.name, args.lease.key());
     if let Some(whole) = resource_of_slot(name) {
         return Err(Failure::usage(format!("{name} is a slot; specify its resource, {whole}")));
     }

@@ -3,13 +3,14 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use leasehold_types::{FencingToken, command_line};
 use serde::Serialize;
 use tokio::time::timeout;
 
 use crate::common::Common;
-use crate::connect::token;
 use crate::exit::{Exit, Failure, LEASE_LOST};
 use crate::output::{Show, format_duration, ms, say};
+use crate::token::parse_token;
 
 /// A holder that has not released its lease after this long is worth a line of progress.
 const PROGRESS_AFTER: Duration = Duration::from_secs(1);
@@ -39,8 +40,8 @@ pub(crate) struct RevokeArgs {
     /// Name of the resource
     name: String,
     /// The token of the lease, as `get` shows it
-    #[arg(long, allow_negative_numbers = true)]
-    token: u64,
+    #[arg(long, value_parser = parse_token, allow_negative_numbers = true)]
+    token: FencingToken,
     /// Why the lease is revoked
     #[arg(long, value_name = "TEXT")]
     reason: String,
@@ -67,13 +68,14 @@ impl Show for RevokeOutput<'_> {
 }
 
 pub(crate) async fn run(common: &Common, args: &RevokeArgs) -> Result<Exit, Failure> {
-    let (name, token, admin) = (&args.name, token(args.token)?, common.cluster_admin()?);
+    let (name, token, admin) = (&args.name, args.token, common.cluster_admin()?);
     let answer = admin.revoke(name, token, &args.reason).await;
     let mut ends_in = answer.map_err(|error| match error.reason_and_exit_code().1 {
         LEASE_LOST => Failure {
             message: format!(
-                "no live lease has token {token}, so there is nothing to revoke; `leasehold \
-                     get {name}` shows the current holder"
+                "no live lease has token {token}, so there is nothing to revoke; `{}` shows the \
+                 current holder",
+                command_line("get", &[name], "")
             ),
             ..error.into()
         },

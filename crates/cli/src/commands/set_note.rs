@@ -30,11 +30,11 @@ pub(crate) struct SetNoteArgs {
 
 pub(crate) async fn run(common: &Common, args: &SetNoteArgs) -> Result<Exit, Failure> {
     let SetNoteArgs { name, note, request_id } = args;
-    let outer = OuterLease::from_environment().filter(|lease| lease.resource == *name);
+    let outer = OuterLease::from_environment()?.filter(|lease| lease.resource == *name);
     let Some(request) = request_id.or_else(|| outer?.request_id) else {
         return Err(Failure::usage(format!(
-            "no lease given: run under `leasehold lock {name}`, or pass the --request-id that \
-             `acquire --output json` printed"
+            "no lease given: run under a `leasehold lock` of {name}, or pass the --request-id \
+             that `acquire --output json` printed"
         )));
     };
     let client = common.client()?;

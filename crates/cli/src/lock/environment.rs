@@ -1,10 +1,15 @@
 //! The environment variables that describe a lease to the command that runs under it.
 
-use std::env::var;
+use std::env::{VarError, var};
 use std::process::Command;
 
 use leasehold_client::LeaseGuard;
-use leasehold_types::{GrantProof, LeaseKind, RequestId, resource_of_slot};
+use leasehold_types::{
+    FencingToken, GrantProof, LeaseKind, RequestId, ResourceName, resource_of_slot, trim_input,
+};
+
+use crate::exit::Failure;
+use crate::token::parse_token;
 
 /// The variable that lists the lease of each enclosing `lock`, as
 /// `SESSION:REQUEST_ID:TOKEN:KIND:PROOF:FENCED_AS`. Tabs separate the items, because resource names
@@ -54,7 +59,7 @@ fn enclosing() -> Vec<(String, OuterLease)> {
         let lease = OuterLease {
             resource: resource_of_slot(fenced_as).unwrap_or(fenced_as).to_owned(),
             fenced_as: fenced_as.to_owned(),
-            token: token.parse().ok()?,
+            token: parse_token(token).ok()?,
             is_shared: kind == LeaseKind::Shared.name(),
             request_id: request.parse().ok(),
             proof: proof.parse().ok(),
@@ -78,7 +83,7 @@ fn own_session() -> String {
 pub(crate) struct OuterLease {
     pub(crate) resource: String,
     pub(crate) fenced_as: String,
-    pub(crate) token: u64,
+    pub(crate) token: FencingToken,
     pub(crate) is_shared: bool,
     pub(crate) request_id: Option<RequestId>,
     /// `None` for the lease in LEASEHOLD_TOKEN, whose proof is in LEASEHOLD_PROOF.
@@ -88,27 +93,47 @@ pub(crate) struct OuterLease {
 impl OuterLease {
     /// The lease in LEASEHOLD_TOKEN, and then those of all enclosing `lock`s, the innermost first.
     /// Empty without LEASEHOLD_TOKEN, so that unsetting it is enough to leave all leases behind.
-    pub(crate) fn all() -> Vec<Self> {
-        let Some(own) = Self::from_environment() else { return Vec::new() };
-        std::iter::once(own).chain(enclosing().into_iter().map(|(_, lease)| lease)).collect()
+    pub(crate) fn all() -> Result<Vec<Self>, Failure> {
+        let Some(own) = Self::from_environment()? else { return Ok(Vec::new()) };
+        Ok(std::iter::once(own).chain(enclosing().into_iter().map(|(_, lease)| lease)).collect())
     }
 
     /// Reads the lease from the environment. Only LEASEHOLD_RESOURCE and LEASEHOLD_TOKEN are
     /// required, because scripts set these two after `leasehold acquire`.
-    pub(crate) fn from_environment() -> Option<Self> {
-        let resource = var("LEASEHOLD_RESOURCE").ok()?;
-        let token = var("LEASEHOLD_TOKEN").ok()?.parse().ok()?;
+    ///
+    /// # Errors
+    /// One of the two is malformed. Ignoring it would turn a fenced read into an unfenced one.
+    pub(crate) fn from_environment() -> Result<Option<Self>, Failure> {
+        let (Some(resource), Some(token)) =
+            (text_of("LEASEHOLD_RESOURCE")?, text_of("LEASEHOLD_TOKEN")?)
+        else {
+            return Ok(None);
+        };
+        let token =
+            parse_token(&token).map_err(|why| Failure::usage(format!("LEASEHOLD_TOKEN {why}")))?;
+        ResourceName::new(resource_of_slot(&resource).unwrap_or(&resource))
+            .map_err(|bad| Failure::usage(format!("LEASEHOLD_RESOURCE: {bad}")))?;
         // If a script has set another resource, the other variables belong to an outer `lock`.
         let is_own = |name: &String| resource_of_slot(name).unwrap_or(name) == resource;
         let fenced_as = var("LEASEHOLD_FENCED_AS").ok().filter(is_own);
-        let own = |name| fenced_as.as_ref().and(var(name).ok());
-        Some(Self {
+        let own =
+            |name| fenced_as.as_ref().and(var(name).ok()).map(|it| trim_input(&it).to_owned());
+        Ok(Some(Self {
             token,
             is_shared: own("LEASEHOLD_KIND").is_some_and(|kind| kind == LeaseKind::Shared.name()),
             request_id: own("LEASEHOLD_REQUEST_ID").and_then(|id| id.parse().ok()),
             proof: None,
             fenced_as: fenced_as.unwrap_or_else(|| resource.clone()),
             resource,
-        })
+        }))
+    }
+}
+
+/// The value of a variable, or `None` if it is not set.
+fn text_of(name: &str) -> Result<Option<String>, Failure> {
+    match var(name) {
+        Ok(text) => Ok(Some(text)),
+        Err(VarError::NotPresent) => Ok(None),
+        Err(VarError::NotUnicode(_)) => Err(Failure::usage(format!("{name} must be valid UTF-8"))),
     }
 }
