@@ -192,12 +192,10 @@ async fn a_short_cron_job_runs_on_only_one_of_five_hosts_even_with_staggered_sta
         let report = format!("#!/bin/sh\necho {host} >> {}\n", hosts.log().display());
         hosts.set_up(host, "hourly.sh", ("report.sh", &report));
     }
-    let start = |host| RecipeProcess::start(hosts.command(host, "./hourly.sh"));
-    let status = |mut running: RecipeProcess| running.0.wait().unwrap().code().unwrap();
-    let mut together = names.map(start).map(status);
-    together.sort_unstable();
-    assert_eq!(together, [0, 75, 75, 75, 75]);
-    assert_eq!(names.map(|host| status(start(host))), [75; 5]);
+    let start = |host| hosts.command(host, "./hourly.sh").spawn().unwrap();
+    let finish = |mut running: Child| assert!(running.wait().unwrap().success());
+    names.map(start).into_iter().for_each(finish);
+    names.into_iter().map(start).for_each(finish);
     assert_eq!(hosts.lines().len(), 1, "{:?}", hosts.lines());
 }
 

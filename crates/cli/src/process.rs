@@ -3,9 +3,11 @@
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::path::Path;
 use std::process::{Command, ExitStatus};
 
 use leasehold_host::{LogConfig, StartLogError};
+use leasehold_types::shell_word;
 use tokio::runtime::{Builder, Runtime};
 
 use crate::exit::{COMMAND_NOT_FOUND, COMMAND_NOT_RUNNABLE, Exit, Failure};
@@ -49,7 +51,16 @@ pub(crate) fn shell_status(status: ExitStatus) -> u8 {
 
 /// Prints why a program cannot be started, and returns the matching shell status: 126 or 127.
 pub(crate) fn report_spawn_error(program: &OsStr, error: &io::Error) -> Exit {
-    say(&format!("leasehold: cannot run {}: {error}", program.display()));
+    let is_shell_code =
+        |text: &&str| text.contains([' ', '\t', '\n', ';', '&', '|', '<', '>', '$']);
+    let script = program.to_str().filter(is_shell_code).filter(|it| !Path::new(it).exists());
+    let hint = script.map_or_else(String::new, |script| {
+        format!(
+            "; no shell reads the command, so for shell syntax use `sh -c {}`",
+            shell_word(script)
+        )
+    });
+    say(&format!("leasehold: cannot run {}: {error}{hint}", program.display()));
     Exit::Command(match error.kind() {
         io::ErrorKind::NotFound => COMMAND_NOT_FOUND,
         _ => COMMAND_NOT_RUNNABLE,

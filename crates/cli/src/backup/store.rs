@@ -25,7 +25,7 @@ use serde::Serialize;
 use super::kind::{Backup, describe_time};
 use super::store_error::BadBackup;
 use super::store_format_1;
-use crate::output::{Show, rfc3339, say};
+use crate::output::{Show, rfc3339, say_if_interactive};
 
 const HEAD: &[u8] = b"leasehold data backup 2\n";
 /// The start of [`HEAD`] in all versions of the format.
@@ -230,7 +230,7 @@ impl<R: Read> StoreBackupReader<R> {
             if reported.elapsed() >= REPORT_EVERY {
                 let of =
                     self.status.as_ref().map_or(String::new(), |it| format!(" of {}", it.keys));
-                say(&format!("leasehold: verified {}{of} keys", self.summary.keys));
+                say_if_interactive(&format!("leasehold: verified {}{of} keys", self.summary.keys));
                 reported = Instant::now();
             }
         }

@@ -15,7 +15,7 @@ use super::kind::{Backup, START_BYTES};
 use super::{CHUNK_BYTES, PAUSE_TIMEOUTS};
 use crate::common::Common;
 use crate::exit::{Exit, Failure};
-use crate::output::{Format, format_duration, rfc3339, say};
+use crate::output::{Format, format_duration, rfc3339, say, say_if_interactive};
 use crate::signals;
 
 const KEEP_DEFAULT: usize = 7;
@@ -30,8 +30,8 @@ pub(crate) struct TargetArgs {
     ///
     /// If the file holds an earlier backup of the same cluster or store, it is replaced once the
     /// new one is complete and verified. No other file is overwritten. In a directory, the new
-    /// file's name has the time and the cluster id. With "-", the summary goes to stderr, and the
-    /// backup fails if stdout blocks for 30 times --timeout.
+    /// file's name has the time and the cluster id. With "-", the summary goes to stderr (as text,
+    /// only to a terminal), and the backup fails if stdout blocks for 30 times --timeout.
     target: PathBuf,
     /// Number of backups of this cluster or store to keep in the directory. Older ones are deleted
     /// once the new one is verified. Those of other or lost clusters and stores stay [default: 7]
@@ -104,7 +104,7 @@ impl TargetArgs {
         let time = rfc3339(time_ms)[..19].replace(['-', ':'], "");
         let path = self.target.join(format!("{}-{time}{end}", B::KIND));
         let backup = new.rename(&path)?;
-        say(&format!("leasehold: wrote {}", path.display()));
+        say_if_interactive(&format!("leasehold: wrote {}", path.display()));
         self.delete_old::<B>(&path, &end).map_err(|error| {
             Failure::other(format!(
                 "the backup is complete, but older ones cannot be deleted: {error}"
@@ -154,10 +154,10 @@ async fn save_to_stdout<B: Backup>(
     if file.metadata()?.is_file() {
         file.sync_all().map_err(|error| write_failure(name, &error))?;
     }
-    say(&match common.output {
-        Format::Text | Format::Csv => summary.text(),
-        Format::Json => serde_json::to_string(&summary).map_err(Failure::from_error)?,
-    });
+    match common.output {
+        Format::Text | Format::Csv => say_if_interactive(&summary.text()),
+        Format::Json => say(&serde_json::to_string(&summary).map_err(Failure::from_error)?),
+    }
     Ok(())
 }
 
@@ -248,7 +248,7 @@ impl<B: Backup> NewFile<B> {
         let done = renamed.and_then(|_| File::open(directory_of(path))?.sync_all());
         done.map_err(|error| write_failure(path, &error))?;
         if replaces {
-            say(&format!("leasehold: replaced {}", path.display()));
+            say_if_interactive(&format!("leasehold: replaced {}", path.display()));
         }
         Ok(backup)
     }

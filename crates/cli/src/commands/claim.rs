@@ -1,7 +1,6 @@
 //! Acquires the lease for `acquire`, `lock`, `once` and `elect`: sends the claim, and waits for a
 //! grant, a refusal or a signal.
 
-use std::io::{self, IsTerminal};
 use std::pin::pin;
 use std::time::Duration;
 
@@ -13,7 +12,7 @@ use tokio::time::{Instant, timeout};
 use crate::common::{Common, duration};
 use crate::exit::{Exit, Failure, NOT_ACQUIRED, UNAVAILABLE};
 use crate::lock::environment::{EnclosingLease, enclosing_leases};
-use crate::output::{format_duration, say};
+use crate::output::{format_duration, is_interactive, say};
 use crate::signals::Signals;
 
 /// Time to send the cancellation of a claim before this process exits. A claim that is not
@@ -247,7 +246,7 @@ impl ClaimArgs {
     async fn show_holder(&self, client: &Client) {
         tokio::time::sleep(NOTICE_AFTER).await;
         // If there is no response, the `outage` module reports the reason.
-        if io::stderr().is_terminal()
+        if is_interactive()
             && let Ok(status) = client.get(&self.name).await
         {
             let held_for = format_duration(status.held_for.unwrap_or_default());
@@ -276,7 +275,7 @@ pub(super) async fn interrupted(signal: Signal) -> Exit {
 
 /// Parses a duration or "forever".
 fn wait(text: &str) -> Result<Duration, String> {
-    match text {
+    match text.trim() {
         "forever" => Ok(Duration::MAX),
         _ => duration(text).map_err(|error| format!("{error}, or forever")),
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use leasehold_client::internal::{TTL_DEFAULT, WorkReport, end_with, expected_loss};
 use leasehold_client::{Client, Error, LeaseGuard, LeaseState};
 use leasehold_clock::{Clock, MachineClock};
+use leasehold_types::command_line;
 
 use super::claim::{ClaimArgs, ClaimOptions, ClaimResult, KindArgs, NESTED_LOCK, await_release};
 use crate::common::{Common, duration};
@@ -15,7 +16,7 @@ use crate::exit::{Exit, Failure, NOT_ACQUIRED, OTHER, TIMED_OUT};
 use crate::lock::schedule::TTL_PER_KILL_AFTER;
 use crate::lock::supervisor::{Outcome, prepare, supervise};
 use crate::lock::watchdog::StopOptions;
-use crate::output::{format_duration, say};
+use crate::output::{Format, format_duration, is_interactive, say};
 use crate::signals::{self, Signals};
 
 /// How long to wait for the response to a release after the lease is lost. This release is
@@ -113,7 +114,8 @@ pub(crate) struct LockArgs {
 pub(crate) struct JobArgs {
     #[command(flatten)]
     pub(super) claim: ClaimArgs,
-    /// Exit status if another client still holds the resource after --wait [default: 75]
+    /// Exit status if another client still holds the resource after --wait. The message is then
+    /// printed only on a terminal or as JSON, so that cron sends no mail [default: 75]
     #[arg(short = 'E', long, value_name = "STATUS")]
     conflict_exit_code: Option<u8>,
     #[command(flatten)]
@@ -188,7 +190,8 @@ impl JobArgs {
         let claimed = self.claim.claim(common, client, terms, signals).await;
         let claimed = claimed.map_err(|failure| match (failure.code, self.conflict_exit_code) {
             (NOT_ACQUIRED, Some(code)) if failure.reason != NESTED_LOCK => {
-                Failure { code, ..failure }
+                let is_silent = common.output != Format::Json && !is_interactive();
+                Failure { code, is_silent, ..failure }
             }
             _ => failure,
         })?;
@@ -314,7 +317,8 @@ async fn release_lease(
     match was_ended {
         true => Err(Failure::lease_lost(format!(
             "another process has ended the lease on {name}, so the command may have run \
-             concurrently with the next holder; see `leasehold history {name}`"
+             concurrently with the next holder; see `{}`",
+            command_line("history", &[name], "")
         ))),
         false => Ok(()),
     }

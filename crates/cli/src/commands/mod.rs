@@ -124,9 +124,23 @@ impl Cli {
                 let message = format!("no command was given\n\n{}", root.render_help());
                 clap::Error::raw(error.kind(), message).exit()
             }
-            _ => hide_password(hide_invalid_token(error)).exit(),
+            _ => hide_password(hide_invalid_token(suggest_shell(error))).exit(),
         })
     }
+}
+
+/// Explains the replacement for `flock -c`. The tip of clap would run `-c` as a program.
+fn suggest_shell(mut error: clap::Error) -> clap::Error {
+    let text = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
+    if error.kind() == ErrorKind::UnknownArgument
+        && ["-c", "--command"].contains(&text(ContextKind::InvalidArg).as_str())
+        && text(ContextKind::Usage).contains("CMD>")
+    {
+        let tip = "to run shell code, end the line with: -- sh -c 'CODE'";
+        error.remove(ContextKind::SuggestedArg);
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    }
+    error
 }
 
 /// Hides a `--token` that is no number, because users mistake that option for the bearer token.
@@ -255,7 +269,8 @@ mod tests {
 
     #[test]
     fn the_endpoint_list_may_contain_spaces() {
-        let cli = Cli::parse_from(["leasehold", "--endpoints", "a:1, b:2 ,c:3", "status"]);
+        let mut cli = Cli::parse_from(["leasehold", "--endpoints", "a:1, b:2 ,c:3,", "status"]);
+        cli.common.split_addresses();
         assert_eq!(cli.common.endpoints, ["a:1", "b:2", "c:3"]);
     }
 

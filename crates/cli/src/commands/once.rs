@@ -8,14 +8,15 @@ use super::lock::{JobArgs, conclude};
 use crate::common::Common;
 use crate::exit::{Exit, Failure};
 use crate::lock::supervisor::Outcome;
-use crate::output::say;
+use crate::output::{say, say_if_interactive};
 
 /// Run a job to completion once, however many hosts start it
 ///
 /// `once` acquires the lease, and checks in the store whether the job is done. If it is, `once`
-/// exits with 0. If not, CMD runs as under `lock`. When CMD exits with 0, `once` records the job as
-/// done. When CMD fails or its host dies, the next host runs it. The job also stays unfinished if
-/// `once` gets a signal such as TERM, because many programs then exit with 0 before they are done.
+/// exits with 0, and says so only on a terminal. If not, CMD runs as under `lock`. When CMD exits
+/// with 0, `once` records the job as done. When CMD fails or its host dies, the next host runs it.
+/// The job also stays unfinished if `once` gets a signal such as TERM, because many programs then
+/// exit with 0 before they are done.
 ///
 /// Otherwise only the status of CMD counts. So CMD must wait for its background processes, and it
 /// must not exit with 0 after Ctrl-C, because a terminal sends this signal to CMD alone.
@@ -89,7 +90,7 @@ pub(crate) async fn run(common: &Common, args: &OnceArgs) -> Result<Exit, Failur
                 error,
             ));
         }
-        say(&format!("leasehold: {name} is already done"));
+        say_if_interactive(&format!("leasehold: {name} is already done"));
         return Ok(Exit::Done);
     };
     match (conclude(common, &client, lease, outcome, false, &mut signals).await?, done) {
