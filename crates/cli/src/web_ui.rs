@@ -24,24 +24,39 @@ pub(crate) struct UiHandle {
     _task: JoinSet<()>,
 }
 
+/// Who may use a web UI.
+#[derive(Debug, Default)]
+pub(crate) struct Audience {
+    /// The host names that browsers may use, besides `localhost` and IP addresses.
+    pub(crate) hosts: Vec<String>,
+    /// Whether everybody who reaches the port is served, without a key.
+    pub(crate) is_public: bool,
+}
+
 impl UiHandle {
-    /// Starts serving. On loopback, requests need a random key. The key is in the URL fragment,
-    /// which browsers never send to a server.
+    /// Starts serving, with a random key unless the audience is public. The key is in the URL
+    /// fragment, which browsers never send to a server.
     pub(crate) async fn start(
         (listen, tls): (SocketAddr, Option<TlsServer>),
         (config, stores): (ClientConfig, Vec<String>),
-        guard: RequestGuard,
+        Audience { hosts, is_public }: Audience,
         bearer_connector: Option<TlsConnector>,
     ) -> Result<Self, Failure> {
-        let scheme = if tls.is_some() { "https" } else { "http" };
+        let is_encrypted = tls.is_some();
+        let scheme = if is_encrypted { "https" } else { "http" };
         let bound = leasehold_host::listen("--listen", listen, tls).await;
         let (address, connections) = bound.map_err(Failure::from_error)?;
         let random = || getrandom::u64().map_err(Failure::other);
         let key = format!("{:016x}{:016x}", random()?, random()?);
-        let key = listen.ip().to_canonical().is_loopback().then_some(key);
+        let key = (!is_public).then_some(key);
         let fragment = key.as_ref().map(|key| format!("#key={key}")).unwrap_or_default();
         let (web_ui, mut _task) = (
-            UiServer::new(config, stores, RequestGuard { key, ..guard }, bearer_connector),
+            UiServer::new(
+                config,
+                stores,
+                RequestGuard { key, hosts, is_encrypted },
+                bearer_connector,
+            ),
             JoinSet::new(),
         );
         _task.spawn(web_ui.clone().serve(connections));

@@ -765,7 +765,8 @@ const toneOf = findings => (findings.some(({ severity }) => severity !== 'warnin
 /** All servers refuse a viewer without permissions. That does not mean they are unhealthy. */
 const isLockedOut = () => ['NOT_AUTHENTICATED', 'NOT_ALLOWED'].includes(problems.list?.reason)
   && !answers.health?.servers.some(server => !server.error);
-const maySignIn = () => answers.health?.accepts_token && isSecureContext;
+const acceptsToken = () => (answers.health ?? problems.health)?.accepts_token;
+const maySignIn = () => acceptsToken() && isSecureContext;
 
 function serverCard(server, allFindings) {
   const findings = allFindings.filter(finding => finding.server === server.name);
@@ -838,16 +839,17 @@ const message = (title, ...parts) => html('div.message', html('h2', title),
 
 /** Explains why the timeline cannot be shown. */
 function problemMessage({ reason, message: cause }) {
-  const signIn = answers.health?.accepts_token && (isSecureContext
+  const signIn = acceptsToken() && (isSecureContext
     ? button('', 'signIn', {}, 'Sign in')
     : 'This page sends a bearer token only over TLS or loopback. Forward its port to localhost, '
       + 'or start leasehold ui with --ui-cert and --ui-key.');
   switch (reason) {
     case 'NO_KEY':
       return message('This tab needs the key', 'Paste the full URL that leasehold ui has '
-        + 'printed, with the part after #key=. Each start generates a new key.');
+        + 'printed, with the part after #key=. Each start generates a new key.',
+      acceptsToken() && 'A bearer token replaces the key only if each node has an access file.');
     case 'NOT_AUTHENTICATED':
-      return message('Sign in to see the leases', sentence(cause), signIn);
+      return message('Sign in to see the leases', html('p', withCode(sentence(cause))), signIn);
     case 'NOT_ALLOWED':
       if (signIn && !sessionStorage.getItem('bearer')) {
         return message('Sign in to see the leases', 'This needs a bearer token.', signIn);
@@ -967,8 +969,9 @@ const section = (title, ...content) =>
   html('section', { 'data-key': title }, html('h3', title), content);
 const facts = pairs => html('dl.facts', Object.entries(pairs)
   .map(([title, value]) => value && [html('dt', title), html('dd', value)]));
-const withCode = content =>
-  content.split('`').map((part, index) => (index % 2 ? html('code', part) : part));
+/** Marks the text between backticks as code. A quoted name in a command may contain backticks. */
+const withCode = content => content.split(/`((?:'[^']*'|\\.|[^`'\\])*)`/)
+  .map((part, index) => (index % 2 ? html('code', part) : part));
 const fullToken = token =>
   html('code.token', html('span.dim', token.slice(0, -3)), html('b', token.slice(-3)));
 const slotOf = claim => (claim.slot === null ? '' : `#${claim.slot}`);

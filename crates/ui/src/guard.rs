@@ -1,10 +1,10 @@
-//! Protects the API from other websites (CSRF, DNS rebinding) and from other local users.
+//! Protects the API from other websites (CSRF, DNS rebinding) and recognises the key.
 //!
 //! * Another site can send a form or a simple request, but not our custom header. That needs a CORS
 //!   preflight, which this server never approves.
 //! * With DNS rebinding, another site shares its origin with this server. But the `Host` header
 //!   then has that site's name.
-//! * Another user can connect to the port, but lacks the key.
+//! * Another user or machine can connect to the port, but lacks the key.
 
 use std::net::IpAddr;
 
@@ -22,7 +22,7 @@ const CSRF_HEADER: &str = "leasehold-ui";
 /// Decides which requests the server accepts.
 #[derive(Clone, Debug, Default)]
 pub struct RequestGuard {
-    /// The secret that each call must have. A server with credentials of its own needs one.
+    /// The secret of the printed URL. `None` serves everybody who reaches the port.
     pub key: Option<String>,
     /// The names that browsers may use for this server, besides `localhost` and IP addresses.
     pub hosts: Vec<String>,
@@ -60,6 +60,12 @@ impl RequestGuard {
         )
     }
 
+    /// Whether the request has the key, or this server asks for none.
+    pub(crate) fn has_key(&self, request: &Request<Bytes>) -> bool {
+        let presented = header_text(request, CSRF_HEADER).unwrap_or("");
+        self.key.as_ref().is_none_or(|key| key.as_bytes().ct_eq(presented.as_bytes()).into())
+    }
+
     pub(crate) fn check_call(&self, request: &Request<Bytes>) -> Result<(), Rejection> {
         let (origin, is_get) =
             (header_text(request, header::ORIGIN), request.method() == Method::GET);
@@ -70,13 +76,8 @@ impl RequestGuard {
         let is_json = header_text(request, header::CONTENT_TYPE)
             .is_some_and(|it| it.starts_with("application/json"));
         require(is_get || is_json, "the body must have the type application/json")?;
-        let presented = header_text(request, CSRF_HEADER);
-        require(presented.is_some(), format!("the header {CSRF_HEADER} is missing"))?;
-        let is_key = |key: &String| key.as_bytes().ct_eq(presented.unwrap_or("").as_bytes()).into();
-        if !self.key.as_ref().is_none_or(is_key) {
-            let message = "open the full URL that `leasehold ui` printed".to_owned();
-            return Err(Rejection { status: StatusCode::UNAUTHORIZED, reason: "NO_KEY", message });
-        }
+        let has_header = request.headers().contains_key(CSRF_HEADER);
+        require(has_header, format!("the header {CSRF_HEADER} is missing"))?;
         let (name, address) = host_of(request);
         let is_private = self.is_encrypted
             || name == "localhost"

@@ -2,7 +2,8 @@
 //!
 //! The server is a client of the public API. So the access file of the cluster decides what a
 //! viewer may see and do, and nodes and stores have no code for the web UI. `page/` has the three
-//! files that the browser gets. `guard` decides whether a request may use the API.
+//! files that the browser gets. `guard` keeps other websites out, and `viewers` admits those who
+//! have the key or a verified bearer token.
 //!
 //! | Path | Response |
 //! |---|---|
@@ -14,24 +15,24 @@
 //! Only the web UI uses these paths, so they can change with every version.
 
 mod guard;
+mod viewers;
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
 use hyper::header::{self, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
-use leasehold_admin::{Admin, Error, HistoryQuery, Inspector};
+use leasehold_admin::{Error, HistoryQuery};
 use leasehold_client::{ClientConfig, TlsConnector};
 use leasehold_host::{Incoming, serve_http};
 use leasehold_types::{AccessRefusal, BadField, FencingToken, Refusal};
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 
 pub use guard::RequestGuard;
+use viewers::Viewers;
 
 /// The path, the content type and the content of each file.
 const FILES: [(&str, &str, &str); 3] = [
@@ -54,26 +55,12 @@ const HEADERS: [(&str, &str); 5] = [
     ("cache-control", "no-store"),
 ];
 
-/// The capacity of the viewer cache.
-const VIEWERS_MAX: usize = 32;
-
 /// The HTTP server of the web UI.
 #[derive(Debug)]
 pub struct UiServer {
-    config: ClientConfig,
-    stores: Vec<String>,
     guard: RequestGuard,
-    /// Adds the bearer token of a viewer. `None`: all viewers use the connector of `config`.
-    bearer_connector: Option<TlsConnector>,
-    /// LRU cache keyed by the `Authorization` header. The most recently used entry is last.
-    viewers: Mutex<VecDeque<(Option<HeaderValue>, Arc<Viewer>)>>,
+    viewers: Viewers,
     opened: Notify,
-}
-
-#[derive(Debug)]
-struct Viewer {
-    admin: Admin,
-    inspector: Inspector,
 }
 
 /// Why a request to the API fails.
@@ -122,8 +109,8 @@ impl UiServer {
         guard: RequestGuard,
         bearer_connector: Option<TlsConnector>,
     ) -> Arc<Self> {
-        let (viewers, opened) = Default::default();
-        Arc::new(Self { config, stores, guard, bearer_connector, viewers, opened })
+        let viewers = Viewers::new(config, stores, bearer_connector);
+        Arc::new(Self { guard, viewers, opened: Notify::new() })
     }
 
     /// Serves these connections until the future is dropped.
@@ -146,7 +133,7 @@ impl UiServer {
             (Ok(()), None) => self.call(&request).await.map(stringify_tokens).map(json),
         };
         let status = answer.as_ref().map_or_else(|rejection| rejection.status, |_| StatusCode::OK);
-        let (kind, body) = answer.unwrap_or_else(|rejection| json(json!(rejection)));
+        let (kind, body) = answer.unwrap_or_else(|rejection| json(self.offer_sign_in(rejection)));
         let mut response = Response::new(body);
         *response.status_mut() = status;
         for (name, value) in HEADERS.into_iter().chain([("content-type", kind)]) {
@@ -163,14 +150,12 @@ impl UiServer {
         };
         let path = request.uri().path().strip_prefix("/api/").ok_or_else(missing)?;
         self.guard.check_call(request)?;
+        let (has_key, is_read) = (self.guard.has_key(request), request.method() == Method::GET);
+        let token = request.headers().get(header::AUTHORIZATION);
+        let viewer = self.viewers.admit(has_key, token, is_read).await?;
         self.opened.notify_one();
-        let viewer = self.viewer(request.headers().get(header::AUTHORIZATION));
         match (request.method(), path) {
-            (&Method::GET, "health") => {
-                let mut health = json!(viewer.inspector.health().await);
-                health["accepts_token"] = self.bearer_connector.is_some().into();
-                Ok(health)
-            }
+            (&Method::GET, "health") => Ok(self.offer_sign_in(viewer.inspector.health().await)),
             (&Method::GET, "history") => {
                 let query = history_query(request.uri().query().unwrap_or(""))?;
                 Ok(json!(viewer.inspector.history(query).await?))
@@ -191,29 +176,11 @@ impl UiServer {
         }
     }
 
-    fn viewer(&self, token: Option<&HeaderValue>) -> Arc<Viewer> {
-        let (token, mut viewers) =
-            (token.filter(|_| self.bearer_connector.is_some()), self.viewers.lock());
-        let known = viewers.iter().position(|(known, _)| known.as_ref() == token);
-        let (token, viewer) = known.and_then(|at| viewers.remove(at)).unwrap_or_else(|| {
-            let mut config = self.config.clone();
-            if let Some((connector, token)) = self.bearer_connector.as_ref().zip(token) {
-                config.connector = Arc::new(connector.with_authorization(token.clone()));
-            }
-            let admin = Admin::new(config);
-            (
-                token.cloned(),
-                Arc::new(Viewer {
-                    inspector: admin.inspector(&self.stores, leasehold_host::certificate_dates),
-                    admin,
-                }),
-            )
-        });
-        viewers.push_back((token, viewer.clone()));
-        if viewers.len() > VIEWERS_MAX {
-            viewers.pop_front();
-        }
-        viewer
+    /// Adds to a response whether a viewer can sign in with a bearer token.
+    fn offer_sign_in(&self, answer: impl Serialize) -> Value {
+        let mut answer = json!(answer);
+        answer["accepts_token"] = self.viewers.accepts_token().into();
+        answer
     }
 }
 
@@ -226,7 +193,8 @@ fn history_query(text: &str) -> Result<HistoryQuery, BadField> {
     let mut query = HistoryQuery { limit, skip_workers: true, ..HistoryQuery::default() };
     for (name, value) in text.split('&').filter_map(|pair| pair.split_once('=')) {
         let value = value.replace('+', " ");
-        let value = percent_encoding::percent_decode_str(&value).decode_utf8_lossy();
+        let value = percent_encoding::percent_decode_str(&value).decode_utf8();
+        let value = value.map_err(|_| BadField::new("query", "other bytes", "UTF-8"))?;
         match name {
             "prefix" | "resource" => (query.prefix, query.exact) = (value.into(), name != "prefix"),
             "from" => query.from_ms = parse_number("from", &value)?,

@@ -190,7 +190,7 @@ def test_a_wrong_or_missing_origin_is_refused(ui, victim):
 
 def test_a_request_without_the_csrf_header_is_refused(cluster, victim):
     victim.assert_refused({"Leasehold_UI": None}, {"Leasehold_UI": None, "method": "GET", "path": "/api/history"})
-    ui = cluster.start_shared_ui()
+    ui = cluster.start_shared_ui("--no-key")
     statuses = [victim.request("GET", "/api/health", ui, Leasehold_UI=value)[0].status for value in (None, "1")]
     assert statuses == [403, 200], "a web UI without a key needs the header, too"
 
@@ -268,12 +268,12 @@ def test_a_shared_web_ui_refuses_to_start_with_server_side_credentials(cluster):
 
 def test_a_shared_web_ui_has_only_the_permissions_of_its_viewer(browser, cluster, victim):
     ui = cluster.start_shared_ui()
-    assert ui.key == ""
     for authorization in (None, "Bearer guessed", f"Bearer {TENANT}"):
         for method, path in [("GET", "/api/history?prefix="), ("POST", "/api/force-release")]:
-            response, body = victim.request(method, path, ui, Authorization=authorization)
-            assert json.loads(body).get("reason") in ["NOT_AUTHENTICATED", "NOT_ALLOWED"]
-            assert response.status in [401, 403]
+            for key in (ui.key, "1"):
+                response, body = victim.request(method, path, ui, Authorization=authorization, Leasehold_UI=key)
+                assert json.loads(body).get("reason") in ["NOT_AUTHENTICATED", "NOT_ALLOWED"]
+                assert response.status in [401, 403]
     victim.assert_lease_survived()
 
     browser.open(ui.origin)

@@ -30,6 +30,19 @@ def test_the_web_ui_suggests_a_command_for_an_empty_dev_cluster(directory, brows
     browser.wait_for_match("#servers", r"node-1.*node-2.*node-3.*store.*Writes\s+accepted")
 
 
+def test_a_suggested_command_keeps_the_backticks_of_a_name(browser, ui):
+    command = r"leasehold list -- '-a`id`'\''b/workers/'"
+    finding = {"severity": "warning", "reason": "SHARDS_UNOWNED", "problem": "no owner", "remedy": f"`{command}` shows a worker's `at_most`"}
+    browser.open(ui.url)
+    browser.run(
+        """const [finding] = arguments, real = fetch;
+        window.fetch = async (...call) => Response.json({ ...await (await real(...call)).json(), findings: [finding] });""",
+        finding,
+    )
+    browser.wait_for_text("#findings", "SHARDS_UNOWNED")
+    assert browser.texts("#findings code") == [command, "at_most"]
+
+
 def open_force_dialog(browser):
     browser.tab_to("Force release…")
     browser.press(ENTER)

@@ -6,22 +6,21 @@ use std::path::PathBuf;
 use leasehold_host::TlsServer;
 use leasehold_net::{TlsConnector, TlsFiles};
 use leasehold_types::with_causes;
-use leasehold_ui::RequestGuard;
 
 use crate::common::{Common, Tls};
 use crate::exit::{Exit, Failure};
 use crate::output::say;
 use crate::signals;
-use crate::web_ui::UiHandle;
+use crate::web_ui::{Audience, UiHandle};
 
 /// Serve a web UI that shows the members, the leases and their history
 ///
-/// On loopback, the web UI uses your certificate or bearer token. So the printed URL contains a
-/// random key, which keeps other users of this machine out.
+/// The printed URL contains a random key, which keeps other users and machines out. On loopback,
+/// the web UI uses your certificate or bearer token.
 ///
-/// On any other address, the web UI has no credentials of its own. Each viewer enters a bearer
-/// token, and the access file of the cluster decides what they may do. A bearer token needs TLS:
-/// from --ui-cert, or from a proxy that preserves the Host header and sets X-Forwarded-Proto.
+/// On any other address, the web UI has no credentials of its own. If the nodes have an access
+/// file, a viewer can enter a bearer token, and then needs no key. A bearer token needs TLS: from
+/// --ui-cert, or from a proxy that preserves the Host header and sets X-Forwarded-Proto.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -36,6 +35,10 @@ pub(crate) struct UiArgs {
     /// A host name that browsers use for the web UI, besides IP addresses and localhost
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     host: Vec<String>,
+    /// Ask for no key: everybody who reaches the port can do what the cluster allows an anonymous
+    /// client, which is everything if it has no access file
+    #[arg(long)]
+    no_key: bool,
     /// The web UI's TLS certificate, for HTTPS
     #[arg(long, value_name = "FILE", requires = "ui_key")]
     ui_cert: Option<PathBuf>,
@@ -50,23 +53,29 @@ pub(crate) async fn run(common: &Common, args: &UiArgs) -> Result<Exit, Failure>
     common.client()?;
     common.inspector()?;
     let is_shared = !args.listen.ip().to_canonical().is_loopback();
-    if is_shared && (cert.is_some() || bearer_file.is_some()) {
+    let has_credentials = cert.is_some() || bearer_file.is_some();
+    if is_shared && has_credentials {
         return Err(Failure::usage(format!(
             "{} is reachable from other machines, so the web UI must have no credentials of its \
              own; omit --cert, --key and --bearer-file and their variables, or listen on 127.0.0.1",
             args.listen
         )));
     }
+    if args.no_key && has_credentials {
+        return Err(Failure::usage(
+            "--no-key serves everybody, so the web UI must have no credentials of its own; omit \
+             --cert, --key and --bearer-file and their variables, or omit --no-key",
+        ));
+    }
     let bad_file = |error| Failure::config(with_causes(&error));
     let files = TlsFiles { ca: ca.clone(), ..TlsFiles::default() };
     let bearer_connector = (is_shared && ca.is_some()).then(|| TlsConnector::load(&files, None));
     let own = TlsFiles { certificate: args.ui_cert.clone(), key: args.ui_key.clone(), ca: None };
     let tls = own.key.is_some().then(|| TlsServer::for_http(&own)).transpose().map_err(bad_file)?;
-    let guard = RequestGuard { key: None, hosts: args.host.clone(), is_encrypted: tls.is_some() };
     let web_ui = UiHandle::start(
         (args.listen, tls),
         (common.client_config(), common.store.clone()),
-        guard,
+        Audience { hosts: args.host.clone(), is_public: args.no_key },
         bearer_connector.transpose().map_err(bad_file)?,
     );
     let web_ui = web_ui.await?;
