@@ -118,8 +118,16 @@ impl Pattern {
     pub fn new(text: &str) -> Result<Self, BadField> {
         if text != "*" && text != ANONYMOUS {
             check_source(text)?;
-            if text.trim_end_matches('*').len() + 1 < text.len() {
-                return Err(BadField::new("principal", format!("{text:?}"), "one `*` at the end"));
+            PrincipalName::new(text)?;
+            let name = text.split_once(':').unwrap_or_default().1;
+            let is_list = |part: &str| check_source(part.trim_start()).is_ok();
+            let bad = |allowed| Err(BadField::new("principal", format!("{text:?}"), allowed));
+            if name.strip_suffix('*').unwrap_or(name).contains('*') {
+                return bad("at most one `*`, at the end");
+            } else if name.trim() != name {
+                return bad("a name without spaces around it");
+            } else if name.split([',', ' ']).skip(1).any(is_list) {
+                return bad("one principal; put each into quotes of its own");
             }
         }
         Ok(Self(text.to_owned()))
@@ -215,10 +223,7 @@ mod tests {
         for bad in ["", "w7", "spiffe://corp/w7", "uri:", "user:w7"] {
             assert!(Principal::new(bad).is_err() && Pattern::new(bad).is_err(), "{bad}");
         }
-        assert!(
-            Pattern::new("dns:*.corp")
-                .is_ok_and(|it| !it.matches(&Principal::new("dns:a.corp").expect("a name")))
-        );
+        assert!(Pattern::new("dns:*.corp").is_err());
         assert!(Pattern::new("dns:**").is_err());
     }
 

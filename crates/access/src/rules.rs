@@ -1,5 +1,7 @@
 //! The access file: who may do what.
 
+use std::collections::HashMap;
+
 use leasehold_types::{BadField, ResourceName, from_hex};
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
@@ -111,10 +113,12 @@ impl Rules {
                 BadField::new("sha256", format!("{} characters", sha256.len()), allowed)
                     .inside(&format!("bearer {name:?}"))
             });
+            check_no_stray_space("bearer.name", &name)?;
             Ok::<_, BadField>((BearerHash(hash?), Principal::new(&format!("bearer:{name}"))?))
         });
         let (rules, bearers) =
-            (rules.collect::<Result<Vec<_>, _>>()?, bearers.collect::<Result<_, _>>()?);
+            (rules.collect::<Result<Vec<_>, _>>()?, bearers.collect::<Result<Vec<_>, _>>()?);
+        check_one_owner(&bearers)?;
         if rules.is_empty() {
             return Err(BadRules::Empty);
         }
@@ -158,14 +162,41 @@ impl Rules {
     }
 }
 
+/// Refuses a token with two names, because the rules of the second name would never match.
+fn check_one_owner(bearers: &[(BearerHash, Principal)]) -> Result<(), BadField> {
+    let mut owners = HashMap::new();
+    for (hash, second) in bearers {
+        if let Some(first) = owners.insert(hash.0, second).filter(|first| *first != second) {
+            let got = format!("the same hash for {first} and {second}");
+            return Err(BadField::new("bearer.sha256", got, "a token of its own for each name"));
+        }
+    }
+    Ok(())
+}
+
 /// Validates a rule's resource pattern: empty (all resources), a name, or a prefix that ends in
 /// `/`.
 fn check_resources(text: &str) -> Result<(), BadField> {
-    if text.ends_with('*') {
-        let allowed = "\"billing/\" for everything below it, without a `*`";
-        return Err(BadField::new("resources", format!("{text:?}"), allowed));
+    let bad = |allowed| Err(BadField::new("resources", format!("{text:?}"), allowed));
+    if text.contains('*') {
+        bad("\"billing/\" for everything below it, without a `*`")
+    } else if text.contains("/,") {
+        bad("one name or prefix; put each into quotes of its own")
+    } else {
+        check_no_stray_space("resources", text)?;
+        if text.is_empty() { Ok(()) } else { ResourceName::new(text).map(drop) }
     }
-    if text.is_empty() { Ok(()) } else { ResourceName::new(text).map(drop) }
+}
+
+/// Refuses a prefix in a config if a space begins or ends one of its parts. Such a prefix is valid,
+/// but it would not match the names that its author meant.
+pub fn check_no_stray_space(field: &'static str, text: &str) -> Result<(), BadField> {
+    match text.split('/').all(|part| part.trim() == part) {
+        true => Ok(()),
+        false => {
+            Err(BadField::new(field, format!("{text:?}"), "no space at an end or next to a `/`"))
+        }
+    }
 }
 
 #[cfg(test)]
@@ -285,6 +316,39 @@ mod tests {
             let text = leasehold_types::with_causes(&error);
             assert!(text.contains(named) && !text.contains("secret"), "{text}");
         }
+    }
+
+    #[test]
+    fn a_rule_that_would_never_match_is_refused_with_the_cause() {
+        for (clean, typed, cause) in [
+            ("cn:operator", "cn:operator ", "without spaces"),
+            ("cn:operator", "cn: operator", "without spaces"),
+            ("cn:operator", " cn:operator", "with its source"),
+            ("cn:operator", "cn:operator\u{A0}", "U+00A0"),
+            ("cn:operator", "cn:operator, cn:backup", "one principal"),
+            ("billing/*", "*/billing", "at the end"),
+            ("\"billing/\"", "\"billing/ \"", "no space"),
+            ("\"billing/\"", "\" billing/\"", "no space"),
+            ("\"billing/\"", "\"billing /\"", "no space"),
+            ("\"billing/\"", "\"billing/, search/\"", "one name or prefix"),
+            ("\"billing/\"", "\"billing/*/daily\"", "without a `*`"),
+            ("[\"\"]", "[\" \"]", "no space"),
+            ("\"ci\"", "\"ci \"", "no space"),
+            ("0a09", "0a08", "bearer:other and bearer:ci"),
+        ] {
+            let error = Rules::read(FILE.replace(clean, typed).as_bytes()).expect_err(typed);
+            assert!(error.to_string().contains(cause), "{typed}: {error}");
+        }
+        let spaces =
+            FILE.replace("cn:operator", "cn:Doe, Jo").replace("reports", "my reports, old");
+        assert!(Rules::read(spaces.as_bytes()).is_ok());
+    }
+
+    #[test]
+    fn a_file_from_a_windows_editor_has_the_same_rules() {
+        let saved = format!("\u{FEFF}{}", FILE.replace('\n', "\r\n").replace("9f86d", "9F86D"));
+        let [clean, saved] = [FILE, &saved].map(|it| Rules::read(it.as_bytes()).expect("valid"));
+        assert_eq!((clean.rules, clean.bearers), (saved.rules, saved.bearers));
     }
 
     #[test]
