@@ -5,6 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use clap::builder::{OsStringValueParser, TypedValueParser};
+use leasehold_client::internal::{file_setting, split_endpoints};
+pub(crate) use leasehold_clock::parse_duration as duration;
+use leasehold_types::trim_input;
+
 use crate::output::Format;
 
 /// Options that every command accepts.
@@ -18,7 +23,7 @@ pub(crate) struct Common {
 
     /// Addresses of one or more lease nodes; the client finds the leader from any of them
     #[arg(long, global = true, env = "LEASEHOLD_ENDPOINTS", value_name = "HOST:PORT,...")]
-    #[arg(value_delimiter = ',', value_parser = trimmed, hide_env_values = true)]
+    #[arg(hide_env_values = true)]
     pub(crate) endpoints: Vec<String>,
 
     /// Id of the lease cluster, as `status` shows it; nodes and stores of other clusters are
@@ -29,7 +34,7 @@ pub(crate) struct Common {
 
     /// Address of the store, or of several stores with the same database
     #[arg(long, global = true, env = "LEASEHOLD_STORE", value_name = "HOST:PORT,...")]
-    #[arg(value_delimiter = ',', value_parser = trimmed, hide_env_values = true)]
+    #[arg(hide_env_values = true)]
     pub(crate) store: Vec<String>,
 
     /// Output format: text, json (one object per line) or csv (only bench)
@@ -50,6 +55,18 @@ pub(crate) struct Common {
     pub(crate) tls: Tls,
 }
 
+impl Common {
+    /// Splits the lists of addresses, by the rules of the client library.
+    pub(crate) fn split_addresses(&mut self) {
+        for list in [&mut self.endpoints, &mut self.store] {
+            // A list without an address stays, so that it is refused and does not count as unset.
+            if let addresses @ [_, ..] = &split_endpoints(list)[..] {
+                *list = addresses.to_vec();
+            }
+        }
+    }
+}
+
 /// Files for encrypted connections, all in PEM format.
 // Users pass secrets instead of their files by mistake. So the help must not show the variables'
 // values, and clap must not quote `-----BEGIN` as an unknown flag.
@@ -59,11 +76,13 @@ pub(crate) struct Tls {
     /// The CA of the servers' certificates; with it, all connections use TLS
     #[arg(long, global = true, env = "LEASEHOLD_CA", value_name = "FILE")]
     #[arg(hide_env_values = true, allow_hyphen_values = true)]
+    #[arg(value_parser = file("LEASEHOLD_CA"))]
     pub(crate) ca: Option<PathBuf>,
 
     /// Client certificate, for mutual TLS
     #[arg(long, global = true, env = "LEASEHOLD_CERT", value_name = "FILE")]
     #[arg(hide_env_values = true, allow_hyphen_values = true)]
+    #[arg(value_parser = file("LEASEHOLD_CERT"))]
     pub(crate) cert: Option<PathBuf>,
 
     /// The private key of --cert
@@ -71,18 +90,14 @@ pub(crate) struct Tls {
     #[arg(id = "private_key", long = "key")]
     #[arg(global = true, env = "LEASEHOLD_KEY", value_name = "FILE")]
     #[arg(hide_env_values = true, allow_hyphen_values = true)]
+    #[arg(value_parser = file("LEASEHOLD_KEY"))]
     pub(crate) key: Option<PathBuf>,
 
     /// File with a bearer token that authenticates this client
     #[arg(long, global = true, env = "LEASEHOLD_BEARER_FILE", value_name = "FILE")]
     #[arg(hide_env_values = true, allow_hyphen_values = true)]
+    #[arg(value_parser = file("LEASEHOLD_BEARER_FILE"))]
     pub(crate) bearer_file: Option<PathBuf>,
-}
-
-/// Parses a duration such as `30s`, `1m 30s` or `250ms`.
-pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    humantime::parse_duration(text)
-        .map_err(|error| format!("{error}; use a duration such as 30s, 250ms or 1m30s"))
 }
 
 fn timeout(text: &str) -> Result<Duration, String> {
@@ -95,7 +110,10 @@ fn timeout(text: &str) -> Result<Duration, String> {
         .ok_or_else(|| "must be between 1ms and 1h".to_owned())
 }
 
-/// Allows spaces after the commas of a list.
+fn file(variable: &'static str) -> impl TypedValueParser<Value = PathBuf> {
+    OsStringValueParser::new().try_map(move |value| file_setting(variable, &value))
+}
+
 fn trimmed(text: &str) -> Result<String, !> {
-    Ok(text.trim().to_owned())
+    Ok(trim_input(text).to_owned())
 }

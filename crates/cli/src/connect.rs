@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use leasehold_admin::{Admin, Inspector};
 use leasehold_client::{Client, ClientConfig, StoreClient};
 use leasehold_net::{Connector, TcpConnector, TlsConnector, TlsFiles};
-use leasehold_types::{FencingToken, with_causes};
+use leasehold_types::with_causes;
 
 use crate::common::{Common, Tls};
 use crate::exit::Failure;
@@ -110,9 +110,4 @@ fn default_holder() -> String {
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let host: String = host.chars().filter(char::is_ascii_graphic).take(60).collect();
     format!("{host}/{}/leasehold", std::process::id())
-}
-
-/// Checks a token from the command line.
-pub(crate) fn token(value: u64) -> Result<FencingToken, Failure> {
-    Ok(FencingToken::from_wire(value)?)
 }

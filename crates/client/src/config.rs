@@ -1,11 +1,13 @@
 //! Client configuration and its validation.
 
+use std::ffi::OsStr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_clock::{Clock, MachineClock};
 use leasehold_net::{Connector, Runtime, TcpConnector, TlsConnector, TlsFiles, Tokio};
-use leasehold_types::{Address, BadField, ClusterId, Holder, with_causes};
+use leasehold_types::{Address, BadField, ClusterId, Holder, trim_input, with_causes};
 
 use crate::random::{Random, SystemRandom};
 
@@ -17,7 +19,8 @@ pub struct ClientConfig {
     /// Addresses of 1 to 64 nodes, as `host:port`, `http://host:port` or, with TLS,
     /// `https://host:port`. One node is enough to hold leases, because the client discovers the
     /// other members. List all nodes, so that reads, notes and watches also survive the loss of a
-    /// node. A host name expands to all its IP addresses. A TCP load balancer also works.
+    /// node. A host name expands to all its IP addresses. A TCP load balancer also works. An entry
+    /// may have several addresses, with commas between them.
     pub endpoints: Vec<String>,
     /// The id of the cluster, as `leasehold status` shows it. The client refuses any other cluster,
     /// even a restored one. At most 256 bytes. Default: the environment variable
@@ -68,8 +71,8 @@ impl ClientConfig {
     /// `LEASEHOLD_BEARER_FILE`.
     ///
     /// # Errors
-    /// [`BadField`] if `LEASEHOLD_ENDPOINTS` is unset, a file cannot be loaded, or credentials are
-    /// set without `LEASEHOLD_CA`.
+    /// [`BadField`] if `LEASEHOLD_ENDPOINTS` is unset, the variable of a file is empty, a file
+    /// cannot be loaded, or credentials are set without `LEASEHOLD_CA`.
     pub fn from_env() -> Result<Self, BadField> {
         Self::with_addresses_from("LEASEHOLD_ENDPOINTS")
     }
@@ -87,14 +90,19 @@ impl ClientConfig {
             name,
             "HOST:PORT,...; `leasehold dev -- PROGRAM` sets it for testing",
         )?;
-        let endpoints = list.split(',').map(|address| address.trim().to_owned()).collect();
+        let endpoints = split_endpoints(&[list]);
         Ok(Self { endpoints, connector: connector_from_env()?, ..Self::default() })
     }
 }
 
 fn connector_from_env() -> Result<Arc<dyn Connector>, BadField> {
-    let file = |name| env_var(&format!("LEASEHOLD_{name}")).map(Into::into);
-    let files = ["CERT", "KEY", "BEARER_FILE", "CA"].map(file);
+    let file = |name| std::env::var_os(name).map(|value| file_setting(name, &value)).transpose();
+    let files = [
+        file("LEASEHOLD_CERT")?,
+        file("LEASEHOLD_KEY")?,
+        file("LEASEHOLD_BEARER_FILE")?,
+        file("LEASEHOLD_CA")?,
+    ];
     if files.iter().all(Option::is_none) {
         return Ok(Arc::new(TcpConnector));
     }
@@ -112,10 +120,33 @@ fn connector_from_env() -> Result<Arc<dyn Connector>, BadField> {
     }
 }
 
-/// An environment variable, unless it is empty. A value that is not UTF-8 counts as set, so that it
-/// cannot disable a check.
+/// The path in a setting for a CA, a certificate, a key or a bearer token.
+///
+/// # Errors
+/// [`BadField`] if it is empty. A template has then lost the value, and the client must not fall
+/// back to plain text or to no identity.
+pub fn file_setting(name: &'static str, value: &OsStr) -> Result<PathBuf, BadField> {
+    match value.to_str().map(trim_input) {
+        Some("") => Err(BadField::new(name, "an empty value", "the path of a file, or unset it")),
+        trimmed => Ok(trimmed.map_or(value.into(), Into::into)),
+    }
+}
+
+/// The addresses in comma-separated lists, with their schemes in lower case.
+pub fn split_endpoints(lists: &[String]) -> Vec<String> {
+    let all = lists.iter().flat_map(|list| list.split(',')).map(trim_input);
+    let normalize = |text: &str| match text.split_once("://") {
+        Some((scheme, rest)) => format!("{}://{rest}", scheme.to_ascii_lowercase()),
+        None => text.to_owned(),
+    };
+    all.filter(|text| !text.is_empty()).map(normalize).collect()
+}
+
+/// A trimmed environment variable, unless it is empty. A value that is not UTF-8 counts as set, so
+/// that it cannot disable a check.
 pub(crate) fn env_var(name: &str) -> Option<String> {
-    std::env::var_os(name).filter(|it| !it.is_empty()).map(|it| it.to_string_lossy().into_owned())
+    let value = std::env::var_os(name)?;
+    Some(trim_input(&value.to_string_lossy()).to_owned()).filter(|it| !it.is_empty())
 }
 
 pub(crate) fn required_env_var(
@@ -145,21 +176,10 @@ impl TryFrom<ClientConfig> for CheckedConfig {
     type Error = BadField;
 
     fn try_from(raw: ClientConfig) -> Result<Self, BadField> {
-        if !(1..=ENDPOINTS_MAX).contains(&raw.endpoints.len()) {
-            let got = format!("{} endpoints", raw.endpoints.len());
-            return Err(BadField::new("endpoints", got, "1 to 64"));
-        }
-        let parse = |(at, text)| parse_endpoint(at, text, &*raw.connector);
         let (hour, minute) = (Duration::from_secs(3_600), Duration::from_secs(60));
         Ok(Self {
-            endpoints: raw
-                .endpoints
-                .iter()
-                .map(String::as_str)
-                .enumerate()
-                .map(parse)
-                .collect::<Result<_, _>>()?,
-            cluster_id: ClusterId::parse_optional(&raw.cluster_id)?,
+            endpoints: parse_endpoints(&raw.endpoints, &*raw.connector)?,
+            cluster_id: ClusterId::parse_optional(trim_input(&raw.cluster_id))?,
             holder: Holder::new(&raw.holder)?,
             request_timeout: within("request_timeout", raw.request_timeout, hour, "1 ms to 1 h")?,
             connect_timeout: within(
@@ -188,6 +208,26 @@ fn within(
     }
 }
 
+/// Checks the addresses in comma-separated lists.
+///
+/// # Errors
+/// [`BadField`] if there are none or too many, or one is malformed.
+pub fn parse_endpoints(
+    lists: &[String],
+    connector: &dyn Connector,
+) -> Result<Vec<Address>, BadField> {
+    let all = split_endpoints(lists);
+    if !(1..=ENDPOINTS_MAX).contains(&all.len()) {
+        let got = format!("{} endpoints", all.len());
+        return Err(BadField::new("endpoints", got, "1 to 64, each as host:port"));
+    }
+    // User info is refused first, because the part of a password before a comma has no `@`.
+    if let Some(at) = all.iter().rposition(|text| text.contains('@')) {
+        parse_endpoint(at, &all[at], connector)?;
+    }
+    all.iter().enumerate().map(|(at, text)| parse_endpoint(at, text, connector)).collect()
+}
+
 /// Parses `host:port`, with an optional scheme that must match the connector: `http://` without
 /// TLS, `https://` with it.
 fn parse_endpoint(at: usize, text: &str, connector: &dyn Connector) -> Result<Address, BadField> {
@@ -205,6 +245,6 @@ fn parse_endpoint(at: usize, text: &str, connector: &dyn Connector) -> Result<Ad
     };
     let bare = bare.strip_suffix('/').unwrap_or(bare);
     Address::new("endpoints", bare).map_err(|_| {
-        bad("host:port, http://host:port or https://host:port, with a port of 1 to 65535")
+        bad("host:port, http://host:port or https://host:port, with a port of 1 to 65535, and a comma before the next one")
     })
 }

@@ -1,5 +1,7 @@
 //! [`Grant`]: a fencing token that can be passed to another process.
 
+use std::ffi::OsString;
+
 use leasehold_types::{BadField, FencingToken, GrantProof, LeaseKind, resource_of_slot};
 
 use crate::config::{env_var, required_env_var};
@@ -36,20 +38,26 @@ impl Grant {
     /// acquire`.
     ///
     /// # Errors
-    /// [`BadField`] if either variable is unset, or the token or `LEASEHOLD_PROOF` is malformed.
+    /// [`BadField`] if either variable is unset, or the name, the token or `LEASEHOLD_PROOF` is malformed.
     pub fn from_env() -> Result<Self, BadField> {
         let remedy = "a value; run this program under `leasehold lock`";
-        let resource = required_env_var("LEASEHOLD_RESOURCE", remedy)?;
+        let resource = name_var("LEASEHOLD_RESOURCE")?;
+        let resource = resource.ok_or(BadField::new("LEASEHOLD_RESOURCE", "nothing", remedy))?;
         let text = required_env_var("LEASEHOLD_TOKEN", remedy)?;
         // The value is not shown, because it may be a bearer token.
         let bad = || BadField::new("LEASEHOLD_TOKEN", "***", "a fencing token: a number from 1");
         // If `LEASEHOLD_FENCED_AS` is for another resource, it comes from an outer `leasehold
         // lock`.
         let is_own = |name: &String| resource_of_slot(name).unwrap_or(name) == resource;
-        let fenced_as = env_var("LEASEHOLD_FENCED_AS").filter(is_own);
+        let fenced_as = name_var("LEASEHOLD_FENCED_AS")?.filter(is_own);
         let kind = fenced_as.as_ref().and(env_var("LEASEHOLD_KIND"));
         Ok(Self {
-            token: text.parse().ok().and_then(FencingToken::new).ok_or_else(bad)?,
+            token: text
+                .parse()
+                .ok()
+                .filter(|_| !text.starts_with('+'))
+                .and_then(FencingToken::new)
+                .ok_or_else(bad)?,
             fenced_as: fenced_as.unwrap_or(resource),
             cluster_id: env_var("LEASEHOLD_CLUSTER_ID").unwrap_or_default(),
             proof: env_var("LEASEHOLD_PROOF").map(|hex| hex.parse()).transpose()?,
@@ -74,7 +82,13 @@ impl Grant {
                 is_shared: kind == LeaseKind::Shared.name(),
             })
         };
-        let enclosing = env_var("LEASEHOLD_ENCLOSING").unwrap_or_default();
+        let enclosing = std::env::var("LEASEHOLD_ENCLOSING").unwrap_or_default();
         std::iter::once(innermost.clone()).chain(enclosing.rsplit('\t').filter_map(parse)).collect()
     }
+}
+
+/// A variable with the name of a resource, byte for byte. `None` if it is empty.
+fn name_var(name: &'static str) -> Result<Option<String>, BadField> {
+    let value = std::env::var_os(name).filter(|it| !it.is_empty()).map(OsString::into_string);
+    value.transpose().map_err(|bytes| BadField::new(name, format!("{bytes:?}"), "UTF-8"))
 }

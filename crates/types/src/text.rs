@@ -29,6 +29,13 @@ pub fn check_text(
     })
 }
 
+/// Removes white space and byte order marks from both ends of a setting, because editors and env
+/// files add them. Never use it for the name of a resource.
+#[must_use]
+pub fn trim_input(text: &str) -> &str {
+    text.trim_matches(|c: char| c.is_whitespace() || c == '\u{FEFF}')
+}
+
 const ONES: u64 = 0x0101_0101_0101_0101;
 
 /// Whether `test` sets the high bit of any byte. `test` receives 8-byte words, which may overlap or

@@ -12,6 +12,7 @@ const CASES: &[(&str, &str, &str)] = &[
     // A client must not fall back to plaintext.
     ("client", "ENDPOINTS=a:1;BEARER_FILE=missing", "bad LEASEHOLD_CA"),
     ("client", "ENDPOINTS=a:1;CERT=missing;KEY=missing", "bad LEASEHOLD_CA"),
+    ("client", "ENDPOINTS=a:1;CA=", "bad LEASEHOLD_CA"),
     ("store", "STORE=s:1;CA=missing", "bad LEASEHOLD_CA, _CERT"),
     ("grant", "RESOURCE=r;TOKEN=7;FENCED_AS=r#3;CLUSTER_ID=c", "r#3 7 shared=false c"),
     ("grant", "RESOURCE=r;TOKEN=7;FENCED_AS=r;KIND=shared", "r 7 shared=true"),

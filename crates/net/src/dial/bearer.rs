@@ -10,6 +10,7 @@
 
 use std::path::PathBuf;
 
+use leasehold_types::trim_input;
 use tonic::body::Body;
 use tonic::codegen::http::{HeaderValue, Request, Response, header};
 use tonic::{Code, Status};
@@ -21,13 +22,16 @@ use crate::reload::{HIDDEN_PATH, LoadError, Reloadable};
 /// Reads a token, and returns its `Authorization` header.
 pub(super) fn load(file: PathBuf) -> Result<Reloadable<HeaderValue>, LoadError> {
     let header = |contents: &[Vec<u8>]| {
-        let token = contents[0].trim_ascii();
+        let text = String::from_utf8_lossy(&contents[0]);
+        let token = trim_input(&text);
         // A file is empty for a moment while it is rewritten in place.
         if token.is_empty() {
             return Err("it is empty, but must contain a bearer token");
         }
-        let mut value = HeaderValue::from_bytes(&[b"Bearer ", token].concat())
-            .map_err(|_| "it must contain a bearer token on a single line")?;
+        let is_printable = token.bytes().all(|byte| matches!(byte, b' '..=b'~'));
+        let value = HeaderValue::try_from(format!("Bearer {token}")).ok().filter(|_| is_printable);
+        let mut value =
+            value.ok_or("it must contain a bearer token of ASCII on one line, saved as UTF-8")?;
         value.set_sensitive(true);
         Ok(value)
     };
