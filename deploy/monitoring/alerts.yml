@@ -210,5 +210,5 @@ groups:
         for: 5m
         labels: {service: leasehold, severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} cannot reload {{ $labels.file }}, and still uses the earlier content."
+          summary: "{{ $labels.instance }} cannot reload {{ $labels.file }}, or that certificate lacks its advertised host."
           runbook: docs/alerts.md#invalidfile

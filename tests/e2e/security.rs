@@ -8,6 +8,7 @@ mod every_message;
 mod handshakes;
 mod permissions;
 mod proofs;
+mod renewals;
 mod tenants;
 mod tls;
 mod waiters;

@@ -51,6 +51,7 @@ pub(crate) fn listen_sync(
     address: SocketAddr,
     tls: Option<TlsServer>,
 ) -> Result<(SocketAddr, Incoming), CannotListen> {
+    tls.iter().for_each(|tls| tls.keep_host(&address.ip().to_string()));
     let port = bind(address).and_then(|port| Ok((port.local_addr()?, port)));
     let (bound, port) = port.map_err(|source| CannotListen { key, address, source })?;
     Ok((bound, incoming(port, tls)))

@@ -24,8 +24,9 @@ pub use reload::{LoadError, Reloadable, redact_if_secret};
 pub use runtime::{Runtime, Tokio};
 pub use stream::ByteStream;
 pub use tls::config::{
-    BadTls, CertificatesInUse, LoadedTls, TlsFiles, certificates_from_pem, load_tls,
-    provider as tls_provider,
+    BadTls, CertificatesInUse, LoadedTls, TlsFiles, load_server_tls, provider as tls_provider,
 };
 pub use tls::dates::check_ca_replacement;
 pub use tls::flaw::{CertificateFlaw, rustls_cause};
+pub use tls::pem::{BadPem, certificates_from_pem, key_from_pem};
+pub use tls::renewal::HostsInUse;

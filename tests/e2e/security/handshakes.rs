@@ -4,14 +4,15 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use leasehold_access::Rules;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::cluster_service_client::ClusterServiceClient;
 use leasehold_api::pb::lease::v1::cluster_service_server::{ClusterService, ClusterServiceServer};
 use leasehold_client::{Connector, TlsConnector, TlsFiles};
 use leasehold_host::{
-    CallInfo, Port, PortOptions, PortSecurity, Protection, Routes, TlsSection, listen,
+    CallInfo, Port, PortOptions, PortSecurity, Protection, Routes, TlsSection, TlsServer, listen,
 };
-use leasehold_net::TcpConnector;
+use leasehold_net::{Reloadable, TcpConnector};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use tonic::Request;
 use tonic::transport::Endpoint;
@@ -35,7 +36,12 @@ impl ClusterService for EchoPrincipal {
 
 /// Writes a key, and a certificate chain. The certificate is a CA if its
 /// name ends with `ca`.
-fn write_certificate(files: &SecurityFiles, name: &str, hosts: &[&str], issuer: Option<&str>) {
+pub(super) fn write_certificate(
+    files: &SecurityFiles,
+    name: &str,
+    hosts: &[&str],
+    issuer: Option<&str>,
+) {
     let params = |name: &str, hosts: Vec<String>| {
         let mut params = CertificateParams::new(hosts).unwrap();
         params.distinguished_name.push(DnType::CommonName, name);
@@ -60,12 +66,36 @@ fn write_certificate(files: &SecurityFiles, name: &str, hosts: &[&str], issuer: 
 }
 
 /// The section of a config file with this certificate and these further keys.
-fn section(files: &SecurityFiles, own: &str, keys: &str) -> PortSecurity {
+pub(super) fn section(files: &SecurityFiles, own: &str, keys: &str) -> PortSecurity {
     let pair = format!("certificate = '@/{own}.pem'\nkey = '@/{own}.key'\n");
     let text = format!("{}{}", if own.is_empty() { "" } else { &pair }, keys.replace("; ", "\n"));
     let text = text.replace("trusts", "ca = '@/both.pem'");
     let text = text.replace('@', files.0.path().to_str().unwrap());
     toml::from_str::<TlsSection>(&text).unwrap().checked(([127, 0, 0, 1], 0).into()).unwrap()
+}
+
+/// Opens a port on loopback that answers with the client's name.
+pub(super) async fn echo_port(
+    tls: Option<TlsServer>,
+    access: Option<Reloadable<Rules>>,
+) -> (SocketAddr, Port) {
+    let (address, incoming) = listen("listen", ([127, 0, 0, 1], 0).into(), tls).await.unwrap();
+    let options = PortOptions {
+        connections_max: 100,
+        streams_per_connection_max: 10,
+        keepalive: TIMEOUT,
+        keepalive_timeout: TIMEOUT,
+        message_bytes_max: leasehold_limits::table::MESSAGE_BYTES,
+        members_only: false,
+        access,
+    };
+    let port = Port::open(
+        "test",
+        Routes::default().add_service(ClusterServiceServer::new(EchoPrincipal)),
+        incoming,
+        options,
+    );
+    (address, port)
 }
 
 #[tokio::test]
@@ -131,23 +161,7 @@ async fn each_port_accepts_and_identifies_exactly_the_clients_that_its_tls_confi
         assert_eq!(security.section(local).checked(local).unwrap(), security, "as printed");
         let is_open = [local, ([0, 0, 0, 0], 0).into()].map(|listen| security.is_open(listen));
         assert_eq!(is_open, [false, expected.starts_with('?')], "{own} with {keys}");
-        let (address, incoming) =
-            listen("listen", local, security.server().unwrap()).await.unwrap();
-        let options = PortOptions {
-            connections_max: 100,
-            streams_per_connection_max: 10,
-            keepalive: TIMEOUT,
-            keepalive_timeout: TIMEOUT,
-            message_bytes_max: leasehold_limits::table::MESSAGE_BYTES,
-            members_only: false,
-            access: access.clone(),
-        };
-        let _port = Port::open(
-            "test",
-            Routes::default().add_service(ClusterServiceServer::new(EchoPrincipal)),
-            incoming,
-            options,
-        );
+        let (address, _port) = echo_port(security.server().unwrap(), access.clone()).await;
         let mut names = Vec::new();
         for client in &clients {
             let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();

@@ -143,10 +143,15 @@ impl Monitor {
         let help = "Fraction of each certificate's lifetime that remains";
         scrape.gauges("certificate_remaining_lifetime_ratio", help, ["file"], left);
         let files = self.files();
-        let invalid = files.iter().map(|(file, error)| ([&**file], error.is_some().into()));
+        let lacks_host = |file: &str| {
+            report.certificates.iter().any(|it| it.file == file && !it.missing_name.is_empty())
+        };
+        let invalid = files
+            .iter()
+            .map(|(file, error)| ([&**file], (error.is_some() || lacks_host(file)).into()));
         scrape.gauges(
             "file_invalid",
-            "1 if reloading the file failed, otherwise 0",
+            "1 if reloading the file failed, or its certificate lacks the advertised host",
             ["file"],
             invalid,
         );

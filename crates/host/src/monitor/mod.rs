@@ -171,6 +171,7 @@ impl Monitor {
         announced_host: Option<&str>,
     ) {
         let (status, monitor) = (port.status(), Arc::downgrade(self));
+        status.tls.iter().zip(announced_host).for_each(|(tls, host)| tls.keep_host(host));
         drop(status.on_refusal.set(Box::new(move |path, problem| {
             let rpc = rpcs::ALL.iter().find(|rpc| path.strip_prefix('/') == Some(rpc.method));
             if let Some((rpc, monitor)) = rpc.zip(monitor.upgrade()) {

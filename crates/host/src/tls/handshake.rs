@@ -49,6 +49,7 @@ pub(crate) async fn handshake(
         close_gracefully(stream).await;
         return Err(refusal);
     }
+    let own_address = stream.local_addr()?.ip().to_canonical().to_string();
     let (reader, writer) = stream.into_split();
     let limited = join(reader.take(HANDSHAKE_BYTES_MAX), writer);
     let acceptor = TlsAcceptor::from(server.config.get().config.clone());
@@ -70,6 +71,8 @@ pub(crate) async fn handshake(
     limited.reader_mut().set_limit(u64::MAX);
     // Cannot fail, because only the handshake sets the principal.
     let _ = principal.set(allowed_principal(session, &server).map_err(refuse)?);
+    // A client sends no name if it dials an IP address.
+    server.keep_host(session.server_name().unwrap_or(&own_address));
     Ok(Box::new(stream))
 }
 

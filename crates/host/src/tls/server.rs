@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use leasehold_access::Pattern;
 use leasehold_api::pb::admin::v1::Certificate;
-use leasehold_net::{BadTls, LoadError, LoadedTls, Reloadable, TlsFiles, load_tls, tls_provider};
-use rustls_pki_types::ServerName;
+use leasehold_net::{
+    BadTls, HostsInUse, LoadError, LoadedTls, Reloadable, TlsFiles, load_server_tls, tls_provider,
+};
 use tokio_rustls::rustls::ServerConfig;
-use tokio_rustls::rustls::client::verify_server_name;
-use tokio_rustls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use tokio_rustls::rustls::server::WebPkiClientVerifier;
 
 use crate::tls::dates::{ExpiringCertificates, certificate_dates};
 
@@ -23,6 +23,7 @@ pub struct TlsServer {
     /// Client certificates that expire soon.
     pub expiring: ExpiringCertificates,
     pub(crate) plain_text: bool,
+    hosts: HostsInUse,
 }
 
 impl TlsServer {
@@ -53,17 +54,17 @@ impl TlsServer {
     /// must cover.
     pub fn certificates(&self, announced: Option<&str>) -> Vec<Certificate> {
         let loaded = self.config.get();
-        let own = loaded.certificates.chain.as_ref().and_then(|(_, chain)| chain.first());
-        let own = own.and_then(|own| ParsedCertificate::try_from(own).ok());
-        let is_named = |host: &&str| {
-            let name = ServerName::try_from(*host).ok();
-            own.as_ref().zip(name).is_some_and(|(own, name)| verify_server_name(own, &name).is_ok())
-        };
+        let is_named = |host: &&str| loaded.certificates.is_valid_for(host);
         let mut dates = certificate_dates(&loaded.certificates);
         if let Some((first, host)) = dates.first_mut().zip(announced.filter(|it| !is_named(it))) {
             first.missing_name = host.to_owned();
         }
         dates
+    }
+
+    /// Notes that clients reach this port at `host`, so a renewed certificate must name it too.
+    pub(crate) fn keep_host(&self, host: &str) {
+        self.hosts.add(host, &self.config.get().certificates);
     }
 
     /// See [`Reloadable::status`].
@@ -76,7 +77,8 @@ impl TlsServer {
         require_client_certificate: bool,
         protocols: &'static [&[u8]],
     ) -> Result<Self, LoadError> {
-        let config = load_tls(files, move |pair, ca| {
+        let hosts = HostsInUse::default();
+        let config = load_server_tls(files, hosts.clone(), move |pair, ca| {
             let (certificates, key) =
                 pair.ok_or(BadTls::Missing("the certificate of the server"))?;
             let builder = ServerConfig::builder_with_provider(tls_provider());
@@ -98,6 +100,6 @@ impl TlsServer {
             config.send_tls13_tickets = 0;
             Ok(config)
         })?;
-        Ok(Self { config, allowed: None, expiring: Default::default(), plain_text: false })
+        Ok(Self { config, allowed: None, expiring: Default::default(), plain_text: false, hosts })
     }
 }

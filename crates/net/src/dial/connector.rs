@@ -203,13 +203,15 @@ impl TlsConnector {
         Self { tls: self.tls.clone(), bearer: Some(fixed.into()) }
     }
 
-    /// Falls back to plaintext if the peer does not support TLS. Use it only between members during
-    /// a migration to TLS, because it allows downgrade attacks.
-    #[must_use]
+    /// The connector between members. With `plain_text`, it falls back to plaintext if the peer
+    /// does not support TLS. That is only for a migration to TLS, because it allows downgrade
+    /// attacks.
     #[doc(hidden)]
-    pub fn or_plain_text(mut self, plain_text: bool) -> Self {
-        self.tls.plain_text = plain_text;
-        self
+    pub fn for_peers(files: &TlsFiles, plain_text: bool) -> Result<Self, LoadError> {
+        Ok(Self {
+            tls: TlsClient { plain_text, ..TlsClient::load_for_peers(files)? },
+            bearer: None,
+        })
     }
 
     fn authenticated(&self, channel: Channel) -> Channel {

@@ -8,18 +8,20 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::client::Resumption;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::server::VerifierBuilderError;
-use tokio_rustls::rustls::{ClientConfig, Error, RootCertStore};
+use tokio_rustls::rustls::{ClientConfig, Error, InconsistentKeys, RootCertStore};
+use webpki::KeyUsage;
 
 use crate::reload::{LoadError, Reloadable, redact_if_secret};
 use crate::tls::dates::{check_ca_replacement, check_chain_replacement};
 use crate::tls::flaw::{CertificateFlaw, explain_handshake};
+use crate::tls::pem::{BadPem, certificates_from_pem, key_from_pem};
+use crate::tls::renewal::{HostsInUse, check_renewal};
 
 /// The files for one side of a TLS connection, all in PEM format. End with
 /// `..TlsFiles::default()`, because later versions can add fields.
@@ -38,13 +40,9 @@ pub struct TlsFiles {
 /// Why the TLS files cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum BadTls {
-    /// A file has no certificate or no key, or is malformed.
-    #[error("{what} is not in PEM format, or is missing in its file")]
-    // The source error is omitted, because it could leak file contents.
-    Pem {
-        /// The expected item, such as "the private key".
-        what: &'static str,
-    },
+    /// The key belongs to another certificate.
+    #[error("the private key does not match the first certificate; put that one before its CAs")]
+    KeyMismatch,
     /// A certificate or key cannot be used.
     #[error(transparent)]
     Tls(Error),
@@ -61,7 +59,10 @@ pub enum BadTls {
 
 impl From<Error> for BadTls {
     fn from(error: Error) -> Self {
-        CertificateFlaw::of(&error).map_or(Self::Tls(error), Self::Flaw)
+        match error {
+            Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => Self::KeyMismatch,
+            _ => CertificateFlaw::of(&error).map_or(Self::Tls(error), Self::Flaw),
+        }
     }
 }
 
@@ -92,7 +93,19 @@ pub(crate) struct TlsClient {
 
 impl TlsClient {
     pub(crate) fn load(files: &TlsFiles) -> Result<Self, LoadError> {
-        let config = load_tls(files, move |pair, ca| {
+        Self::load_guarded(files, |_| Ok(()))
+    }
+
+    /// For a node's calls to its peers, which trust the same CAs as this node.
+    pub(crate) fn load_for_peers(files: &TlsFiles) -> Result<Self, LoadError> {
+        let guard = |both: [&CertificatesInUse; 2]| {
+            check_renewal(both, &HostsInUse::default(), KeyUsage::client_auth())
+        };
+        Self::load_guarded(files, guard)
+    }
+
+    fn load_guarded(files: &TlsFiles, guard: impl Guard) -> Result<Self, LoadError> {
+        let config = load_tls(files, guard, move |pair, ca| {
             let roots = ca.ok_or(BadTls::Missing("the CA of the server's certificate"))?;
             let builder = ClientConfig::builder_with_provider(provider());
             let builder =
@@ -133,9 +146,26 @@ pub fn provider() -> Arc<CryptoProvider> {
 
 type Pair = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
-/// Reads the files, now and after each change. `make` gets the chain with its key, and the CAs.
-pub fn load_tls<T: Send + Sync + 'static>(
+/// Gets the certificates in use and their successors, and says why it postpones the reload.
+trait Guard: Fn([&CertificatesInUse; 2]) -> Result<(), String> + Send + 'static {}
+
+impl<F: Fn([&CertificatesInUse; 2]) -> Result<(), String> + Send + 'static> Guard for F {}
+
+/// Reads the files of a port, now and after each change that keeps `hosts` reachable. `make` gets
+/// the chain with its key, and the CAs.
+pub fn load_server_tls<T: Send + Sync + 'static>(
     files: &TlsFiles,
+    hosts: HostsInUse,
+    make: impl Fn(Option<Pair>, Option<RootCertStore>) -> Result<T, BadTls> + Send + 'static,
+) -> Result<Reloadable<LoadedTls<T>>, LoadError> {
+    let guard =
+        move |both: [&CertificatesInUse; 2]| check_renewal(both, &hosts, KeyUsage::server_auth());
+    load_tls(files, guard, make)
+}
+
+fn load_tls<T: Send + Sync + 'static>(
+    files: &TlsFiles,
+    guard: impl Guard,
     make: impl Fn(Option<Pair>, Option<RootCertStore>) -> Result<T, BadTls> + Send + 'static,
 ) -> Result<Reloadable<LoadedTls<T>>, LoadError> {
     let TlsFiles { certificate, key, ca } = files.clone();
@@ -144,24 +174,40 @@ pub fn load_tls<T: Send + Sync + 'static>(
         return Err(LoadError::Invalid { path: redact_if_secret(path), source: source.into() });
     }
     let (has_pair, has_ca) = (certificate.is_some(), ca.is_some());
-    let files = [&certificate, &key, &ca].into_iter().flatten().cloned().collect();
+    let (paths, files) = ([&certificate, &key, &ca].into_iter().flatten(), files.clone());
+    let paths = paths.cloned().collect();
     let read = move |contents: &[Vec<u8>]| {
-        let chain = parse(certificate.as_ref(), contents.first(), certificates_from_pem)?;
-        let pair = chain.zip(parse(key.as_ref(), contents.get(1), key_from_pem)?);
-        let trusted = parse(ca.as_ref(), contents.last(), certificates_from_pem)?;
-        let certificates = CertificatesInUse {
-            chain: certificate.clone().zip(pair.as_ref().map(|(chain, _)| chain.clone())),
-            ca: ca.clone().zip(trusted.clone()),
-        };
+        let certificates = parse_certificates(certificate.as_ref(), ca.as_ref(), contents)?;
+        let [chain, trusted] = [&certificates.chain, &certificates.ca]
+            .map(|file| file.as_ref().map(|(_, all)| all.clone()));
+        let key = parse(key.as_ref(), contents.get(1), key_from_pem)?;
+        let pair = chain.zip(key.map(|(_, key)| key));
         let config = Arc::new(make(pair, trusted.map(roots).transpose()?)?);
         Ok::<_, Box<dyn std::error::Error + Send + Sync>>(LoadedTls { config, certificates })
     };
-    Reloadable::load_guarded(files, read, move |old, new| {
+    Reloadable::load_guarded(paths, read, move |old, new| {
         if has_pair {
             check_chain_replacement(&old[0], &new[0])?;
         }
         let ca = old.last().zip(new.last()).filter(|_| has_ca);
-        ca.map_or(Ok(()), |(old, new)| check_ca_replacement(old, new))
+        ca.map_or(Ok(()), |(old, new)| check_ca_replacement(old, new))?;
+        let parse = |it| parse_certificates(files.certificate.as_ref(), files.ca.as_ref(), it);
+        match (parse(old), parse(new)) {
+            (Ok(old), Ok(new)) => guard([&old, &new]),
+            // `read` reports the parse error.
+            _ => Ok(()),
+        }
+    })
+}
+
+fn parse_certificates(
+    chain: Option<&PathBuf>,
+    ca: Option<&PathBuf>,
+    contents: &[Vec<u8>],
+) -> Result<CertificatesInUse, LoadError> {
+    Ok(CertificatesInUse {
+        chain: parse(chain, contents.first(), certificates_from_pem)?,
+        ca: parse(ca, contents.last(), certificates_from_pem)?,
     })
 }
 
@@ -169,24 +215,13 @@ pub fn load_tls<T: Send + Sync + 'static>(
 fn parse<T>(
     path: Option<&PathBuf>,
     content: Option<&Vec<u8>>,
-    from_pem: fn(&[u8]) -> Result<T, BadTls>,
-) -> Result<Option<T>, LoadError> {
-    let (Some(path), Some(content)) = (path, content) else { return Ok(None) };
-    let invalid = |why: BadTls| LoadError::Invalid { path: path.clone(), source: why.into() };
-    from_pem(content).map(Some).map_err(invalid)
-}
-
-fn key_from_pem(pem: &[u8]) -> Result<PrivateKeyDer<'static>, BadTls> {
-    PrivateKeyDer::from_pem_slice(pem).map_err(|_| BadTls::Pem { what: "the private key" })
-}
-
-/// The certificates in a PEM file.
-///
-/// # Errors
-/// [`BadTls`] if there is none, or one is malformed.
-pub fn certificates_from_pem(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, BadTls> {
-    let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
-    read.ok().filter(|all| !all.is_empty()).ok_or(BadTls::Pem { what: "a certificate" })
+    from_pem: fn(&[u8]) -> Result<T, BadPem>,
+) -> Result<Option<(PathBuf, T)>, LoadError> {
+    let (Some(path), Some(content)) = (path.cloned(), content) else { return Ok(None) };
+    match from_pem(content) {
+        Ok(parsed) => Ok(Some((path, parsed))),
+        Err(why) => Err(LoadError::Invalid { path, source: why.into() }),
+    }
 }
 
 fn roots(trusted: Vec<CertificateDer<'_>>) -> Result<RootCertStore, BadTls> {
@@ -204,17 +239,18 @@ mod tests {
     #[test]
     fn the_error_names_the_file_that_is_not_in_pem_format() {
         let directory = tempfile::tempdir().unwrap();
+        let key = rcgen::KeyPair::generate().unwrap();
+        let certificate = rcgen::CertificateParams::default().self_signed(&key).unwrap().pem();
         for invalid in ["worker.pem", "worker.key", "ca.pem"] {
-            let file = |name, label| {
-                let pem = format!("-----BEGIN {label}-----\nAAAA\n-----END {label}-----\n");
+            let file = |name, pem: &str| {
                 let path = directory.path().join(name);
-                std::fs::write(&path, if name == invalid { "text" } else { &pem }).unwrap();
+                std::fs::write(&path, if name == invalid { "text" } else { pem }).unwrap();
                 Some(path)
             };
             let files = TlsFiles {
-                certificate: file("worker.pem", "CERTIFICATE"),
-                key: file("worker.key", "PRIVATE KEY"),
-                ca: file("ca.pem", "CERTIFICATE"),
+                certificate: file("worker.pem", &certificate),
+                key: file("worker.key", &key.serialize_pem()),
+                ca: file("ca.pem", &certificate),
             };
             let error = TlsClient::load(&files).unwrap_err().to_string();
             assert!(error.contains(invalid), "{error}");

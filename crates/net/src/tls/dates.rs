@@ -5,19 +5,20 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, UnixTime};
 use webpki::{EndEntityCert, Error, KeyUsage};
+
+use crate::tls::pem::certificates_from_pem;
 
 /// For each certificate in a file, the error if it is not valid now. Parse errors are reported
 /// elsewhere.
 fn errors(pem: &[u8]) -> impl Iterator<Item = Option<String>> {
-    CertificateDer::pem_slice_iter(pem).map_while(Result::ok).map(|der| date_error(&der))
+    certificates_from_pem(pem).into_iter().flatten().map(|der| date_error(&der))
 }
 
 /// Checks the validity period by verifying the certificate without a CA. Verification always fails,
 /// but webpki reports date errors first. This avoids a second X.509 parser in the client.
-fn date_error(der: &CertificateDer<'_>) -> Option<String> {
+pub(crate) fn date_error(der: &CertificateDer<'_>) -> Option<String> {
     let date = |time: UnixTime| {
         humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(time.as_secs()))
     };

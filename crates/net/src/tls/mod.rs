@@ -3,3 +3,5 @@
 pub(crate) mod config;
 pub(crate) mod dates;
 pub(crate) mod flaw;
+pub(crate) mod pem;
+pub(crate) mod renewal;
