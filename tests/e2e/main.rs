@@ -17,6 +17,7 @@ mod kinds;
 mod lease_service;
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 mod linux;
+mod listings;
 mod lock;
 mod logs;
 mod lost_cluster;
@@ -27,7 +28,9 @@ mod procedures;
 mod recipes;
 mod restore;
 mod rust_applications;
+mod scripts;
 mod security;
+mod settings;
 mod signals;
 mod store_lifecycle;
 mod store_service;

@@ -195,11 +195,16 @@ fn a_command_that_is_stopped_before_it_has_its_result_exits_with_the_signal() {
 }
 
 #[test]
-fn a_web_ui_that_other_machines_can_reach_refuses_credentials_of_its_own() {
+fn a_web_ui_for_other_machines_or_without_a_key_refuses_credentials_of_its_own() {
     let files = SecurityFiles::new();
     files.write("certs/token", &"a1".repeat(32));
-    for credentials in ["--cert ann.pem --key ann.key", "--bearer-file token"] {
-        let line = format!("ui --endpoints node:1 --listen 192.0.2.1:0 --ca ca.pem {credentials}");
+    for options in [
+        "--listen 192.0.2.1:0 --cert ann.pem --key ann.key",
+        "--listen 192.0.2.1:0 --bearer-file token",
+        "--no-key --cert ann.pem --key ann.key",
+        "--no-key --bearer-file token",
+    ] {
+        let line = format!("ui --endpoints node:1 --ca ca.pem {options}");
         let mut command = Command::new(binary());
         let output =
             command.args(line.split(' ')).current_dir(files.path("certs")).output().unwrap();
@@ -291,16 +296,7 @@ fn a_secret_in_an_address_or_in_place_of_a_fencing_token_is_never_printed() {
 
 #[test]
 fn json_output_also_applies_to_errors() {
-    let output = leasehold(&[
-        "--output",
-        "json",
-        "--endpoints",
-        "127.0.0.1:9",
-        "renew",
-        "r",
-        "--token",
-        "0",
-    ]);
+    let output = leasehold(&["--output", "json", "--endpoints", "127.0.0.1:9", "get", ""]);
     let object: serde_json::Value = serde_json::from_str(stderr(&output).trim()).unwrap();
     assert_eq!((object["exit"].as_i64(), object["reason"].as_str()), (Some(2), Some("BAD_FIELD")));
 }
@@ -371,8 +367,7 @@ fn a_daemon_prints_its_effective_config_without_a_config_file() {
         let near_misses =
             near_misses.split(' ').map(|name| (format!("{both} {own} {name}=d"), name));
         let without_data = (format!("{own} LEASEHOLD__LOG__FORMAT=json"), "data_dir");
-        let without_ca = (format!("{both} {own} LEASEHOLD__TLS__CERTIFICATE=c"), "LEASEHOLD_CA");
-        let others = [without_data, without_ca, (String::new(), "--config")];
+        let others = [without_data, (String::new(), "--config")];
         for (variables, named) in near_misses.chain(others) {
             let output = check(subcommand, &variables);
             assert_eq!(code(&output), Some(78), "{output:?}");

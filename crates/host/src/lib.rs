@@ -40,7 +40,7 @@ pub use audit::AuditGuard;
 pub use common_services::{common_services, end_health_checks};
 pub use config::variables::{BadVariable, is_leasehold_variable, variable_name};
 pub use config::{
-    BadConfig, ConfigError, ConfigSources, advertised_address, config_text, data_directory,
+    BadConfig, ConfigError, ConfigSources, advertised_address, config_text, directory_to_create,
     host_name, listen_address, load_config, parse_config, required,
 };
 pub use context::Context;

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use leasehold_access::Pattern;
+use leasehold_access::{Pattern, Principal};
 use leasehold_net::{LoadError, TlsConnector, TlsFiles};
 use leasehold_types::BadField;
 use serde::{Deserialize, Serialize};
@@ -120,6 +120,28 @@ impl PortSecurity {
         self.plain_text && !listen.ip().to_canonical().is_loopback()
     }
 
+    /// Refuses a port that other machines can use without any credential, unless `plain_text` says
+    /// so. A client port with an access file needs no such check, because its rules decide.
+    pub fn require_authentication(&self, listen: SocketAddr) -> Result<(), BadField> {
+        let has_ca = self.tls.as_ref().is_some_and(|files| files.ca.is_some());
+        let lists_anonymous =
+            |all: &[Pattern]| all.iter().any(|it| it.matches(&Principal::ANONYMOUS));
+        let admits_anonymous = !(has_ca && self.require_client_certificate)
+            && self.allowed_principals.as_deref().is_none_or(lists_anonymous);
+        if !admits_anonymous || self.plain_text || listen.ip().to_canonical().is_loopback() {
+            return Ok(());
+        }
+        let (field, got, remedy) = match has_ca {
+            true => ("require_client_certificate", "false", "true"),
+            false => ("ca", "nothing", "the CA that signs the client certificates"),
+        };
+        let allowed = format!(
+            "{remedy}, because every machine that reaches {listen} would have every permission; \
+             for bearer tokens on the client port, set `access` instead"
+        );
+        Err(BadField::new(field, got, allowed))
+    }
+
     /// The server side of TLS. `None`: the port accepts only plain text.
     pub fn server(&self) -> Result<Option<TlsServer>, LoadError> {
         let load = |files| {
@@ -131,9 +153,7 @@ impl PortSecurity {
 
     /// The client side of TLS, for connecting to peers with the same settings.
     pub fn connector(&self) -> Result<Option<TlsConnector>, LoadError> {
-        let connector =
-            self.tls.as_ref().map(|files| TlsConnector::load(files, None)).transpose()?;
-        Ok(connector.map(|connector| connector.or_plain_text(self.plain_text)))
+        self.tls.as_ref().map(|files| TlsConnector::for_peers(files, self.plain_text)).transpose()
     }
 }
 

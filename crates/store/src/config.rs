@@ -7,14 +7,14 @@ use std::path::PathBuf;
 use leasehold_fence::Floor;
 use leasehold_host::{
     BadConfig, ConfigError, ConfigSources, LogConfig, LogFormat, LogSection, MetricsSection,
-    MonitorConfig, PortSecurity, TlsSection, check_access_file, config_text, data_directory,
+    MonitorConfig, PortSecurity, TlsSection, check_access_file, config_text, directory_to_create,
     listen_address, load_config, parse_config, required,
 };
 use leasehold_limits::Limit;
 use leasehold_limits::table::{
     STORE_BYTES_PER_CLIENT, STORE_QUEUE, STORE_RESOURCES, STORE_RESOURCES_PER_CLIENT,
 };
-use leasehold_types::{BadField, ClusterId, within};
+use leasehold_types::{BadField, ClusterId, trim_input, within};
 use serde::{Deserialize, Serialize};
 
 use crate::engine::redb::open::Options;
@@ -100,7 +100,7 @@ impl Config {
         if let (None, Some(id)) = (&config.cluster_id, sources.variables.get(origin)) {
             let bad = |bad: BadField| ConfigError { origin: origin.into(), why: bad.into() };
             config.cluster_id =
-                ClusterId::parse_optional(id.to_string_lossy().trim()).map_err(bad)?;
+                ClusterId::parse_optional(trim_input(&id.to_string_lossy())).map_err(bad)?;
         }
         Ok(config)
     }
@@ -232,6 +232,9 @@ impl TryFrom<RawConfig> for Config {
         let listen =
             raw.listen.map_or(Ok(default.listen), |text| listen_address("listen", &text))?;
         let tls = raw.tls.checked(listen).map_err(|bad| bad.inside("tls"))?;
+        if raw.access.is_none() {
+            tls.require_authentication(listen).map_err(|bad| bad.inside("tls"))?;
+        }
         check_access_file(raw.access.as_deref())?;
         let engine = engine?;
         Ok(Self {
@@ -252,7 +255,7 @@ impl TryFrom<RawConfig> for Config {
             // persistent volume.
             data_dir: match (&engine, raw.data_dir) {
                 (EngineConfig::Postgres(_), None) => default.data_dir,
-                (_, path) => data_directory(required("data_dir", path)?)?,
+                (_, path) => directory_to_create("data_dir", required("data_dir", path)?)?,
             },
             engine,
         })

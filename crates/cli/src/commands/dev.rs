@@ -5,6 +5,7 @@ use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 
 use leasehold_admin::InitOptions;
+use leasehold_host::directory_to_create;
 use leasehold_types::Address;
 use rustix::process::{Signal, kill_process};
 use serde::Serialize;
@@ -112,6 +113,7 @@ pub(crate) async fn run(common: &Common, args: &DevArgs) -> Result<Exit, Failure
     if args.advertise.is_some() && args.nodes != Some(1) {
         return Err(Failure::usage("--advertise is the address of one node; add --nodes 1"));
     }
+    args.data_dir.clone().map(|path| directory_to_create("--data-dir", path)).transpose()?;
     // Without a command, `dev` is a daemon. With one, the command decides what a signal means.
     let mut signals = if args.command.is_empty() {
         signals::catch_shutdown()

@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use leasehold_access::{BadToml, from_table, from_toml};
-use leasehold_types::{Address, BadField};
+use leasehold_types::{Address, BadField, trim_input};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use toml::Table;
@@ -95,8 +95,11 @@ where
     C: TryFrom<Raw, Error = BadField>,
 {
     let at = |origin: String, why: BadConfig| ConfigError { origin, why };
-    let client_ca = sources.variables.get_key_value("LEASEHOLD_CA");
     let mut sources = sources.clone();
+    // `leasehold dev` sets both variables for its command, and then the first is no misspelt setting.
+    if sources.variables.contains_key("LEASEHOLD_UI") {
+        sources.variables.remove("LEASEHOLD_DATA_DIR");
+    }
     sources.variables.retain(|name, _| is_setting::<Raw>(name));
     let mut table = match &sources.file {
         Some(file) => read::<Raw>(file)
@@ -109,9 +112,6 @@ where
     for (name, text) in &sources.variables {
         variables::set::<Raw>(&mut table, name, text)
             .map_err(|bad| at(name.clone(), bad.into()))?;
-    }
-    if let Some((name, _)) = client_ca.filter(|_| variables::lacks_client_ca(&table)) {
-        return Err(at(name.clone(), BadVariable::ClientCa.into()));
     }
     let raw: Raw = from_table(table).map_err(|bad| at(sources.origin(""), bad.into()))?;
     C::try_from(raw).map_err(|bad| at(sources.origin(&bad.field), bad.into()))
@@ -174,14 +174,21 @@ pub fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
-/// Checks that `path` is a directory, or does not exist yet.
-pub fn data_directory(path: PathBuf) -> Result<PathBuf, BadField> {
-    let got = format!("{:?}", path.display().to_string());
-    if path.as_os_str().is_empty() {
-        return Err(BadField::new("data_dir", got, "the path of a directory"));
-    }
-    if path.exists() && !path.is_dir() {
-        return Err(BadField::new("data_dir", got, "a directory or a new path; this is a file"));
-    }
-    Ok(path)
+/// Checks that `path` is a directory, or a new path that means what it seems to mean.
+pub fn directory_to_create(field: &'static str, path: PathBuf) -> Result<PathBuf, BadField> {
+    let text = path.to_string_lossy();
+    let is_padded = |part: &str| trim_input(part) != part;
+    let allowed = match path.is_dir() {
+        true => return Ok(path),
+        _ if text.is_empty() => "the path of a directory",
+        _ if path.exists() => "a directory or a new path; this is a file",
+        _ if text.starts_with('~') || text.contains('$') => {
+            "the full path, because only a shell expands `~` and `$`"
+        }
+        _ if text.starts_with(['"', '\'']) || text.split('/').any(is_padded) => {
+            "a path without quotes or spaces around its names"
+        }
+        false => return Ok(path),
+    };
+    Err(BadField::new(field, format!("{text:?}"), allowed))
 }

@@ -7,6 +7,7 @@
 use std::ffi::OsStr;
 
 use leasehold_access::{BadToml, from_table};
+use leasehold_types::trim_input;
 use serde::de::{self, DeserializeOwned, Deserializer, Visitor};
 use toml::{Table, Value};
 
@@ -29,13 +30,6 @@ pub enum BadVariable {
          and in capitals, or unset it"
     )]
     Name,
-    /// The client-side CA variable is set, but the port does not authenticate clients.
-    #[error(
-        "only clients read this variable, so this server would not require client certificates; \
-         set {PREFIX}TLS__CA, or {PREFIX}TLS__REQUIRE_CLIENT_CERTIFICATE=false if everybody may \
-         connect"
-    )]
-    ClientCa,
     /// The value is not text.
     #[error("the value is not UTF-8")]
     NotText,
@@ -66,15 +60,6 @@ pub(super) fn is_setting<Raw: DeserializeOwned>(name: &str) -> bool {
     let protects = |start: &&str| format!("_{rest}_").contains(&format!("_{start}"));
     let is_near_miss = keys::<Raw>().iter().any(resembles) || SECURITY_WORDS.iter().any(protects);
     name.contains("__") || is_near_miss && !is_of_service && !CLIENT_VARIABLES.contains(&rest)
-}
-
-/// Whether a config enables TLS without configuring client authentication.
-pub(super) fn lacks_client_ca(config: &Table) -> bool {
-    let has = |key| config.get("tls").is_some_and(|tls| tls.get(key).is_some());
-    has("certificate")
-        && !has("ca")
-        && !has("require_client_certificate")
-        && !config.contains_key("access")
 }
 
 /// The keys and sections of a config. Uses a dummy deserializer, because serde exposes field names
@@ -132,7 +117,7 @@ pub(super) fn set<Raw: DeserializeOwned>(
         return Err(BadVariable::Name);
     }
     // Trimmed, because a value that was read from a file often ends with a newline.
-    let text = text.to_str().ok_or(BadVariable::NotText)?.trim();
+    let text = trim_input(text.to_str().ok_or(BadVariable::NotText)?);
     // Tries a string first, because `LEASEHOLD__NAME=7` is a name and not a number.
     let value = try_alone(text.into()).or_else(|error| {
         other_interpretations(text).find_map(|value| try_alone(value).ok()).ok_or(error)

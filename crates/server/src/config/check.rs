@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use leasehold_core::Settings;
 use leasehold_host::{
-    advertised_address, check_access_file, data_directory, host_name, listen_address, required,
+    advertised_address, check_access_file, directory_to_create, host_name, listen_address, required,
 };
 use leasehold_raft::{SnapshotPolicy, Timing};
 use leasehold_types::{BadField, LeaseTtl, LockDelay, Name, within};
@@ -35,10 +35,15 @@ impl TryFrom<RawConfig> for Config {
         check_access_file(raw.access.as_deref())?;
         let advertise_client_address = raw.advertise_client_address.as_deref();
         let tls = raw.tls.checked(client_listen).map_err(|bad| bad.inside("tls"))?;
+        if raw.access.is_none() {
+            tls.require_authentication(client_listen).map_err(|bad| bad.inside("tls"))?;
+        }
+        let peer_tls = raw.peer_tls.checked(peer_listen).map_err(|bad| bad.inside("peer_tls"))?;
+        peer_tls.require_authentication(peer_listen).map_err(|bad| bad.inside("peer_tls"))?;
         Ok(Self {
             cluster_name: Name::new("cluster_name", &cluster_name)?,
             name: Name::new("name", &raw.name.unwrap_or_else(host_name))?,
-            data_dir: data_directory(data_dir)?,
+            data_dir: directory_to_create("data_dir", data_dir)?,
             advertise_client_address: advertised_address(
                 "advertise_client_address",
                 advertise_client_address,
@@ -56,7 +61,7 @@ impl TryFrom<RawConfig> for Config {
                 &[client_listen, peer_listen],
             )?,
             tls,
-            peer_tls: raw.peer_tls.checked(peer_listen).map_err(|bad| bad.inside("peer_tls"))?,
+            peer_tls,
             client_listen,
             peer_listen,
             runtime_threads: within("runtime_threads", threads, 1, 64)?,
