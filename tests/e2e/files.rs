@@ -76,7 +76,10 @@ fn certs_adds_complete_key_pairs_and_never_overwrites_a_file() {
     std::os::unix::fs::symlink("nowhere", directory.join("carl.pem")).unwrap();
     certs("--client bob --client carl", 1, "");
     delete("server.pem server.key peer.pem peer.key");
+    certs("--client ann", 2, "");
     certs("--host 10.0.0.2", 0, "peer server");
+    fs::copy(directory.join("peer-ca.key"), directory.join("ca.key")).unwrap();
+    certs("--client bob", 2, "");
     delete("ca.key");
     certs("--client bob", 2, "");
     delete("ca.pem");

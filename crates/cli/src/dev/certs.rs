@@ -7,14 +7,14 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use leasehold_clock::wall_clock_time;
+use leasehold_net::{CertificatesInUse, certificates_from_pem, key_from_pem};
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
 };
-use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, ServerName};
 use time::{Duration, OffsetDateTime};
-use webpki::EndEntityCert;
+use webpki::{EndEntityCert, KeyUsage};
 
 use crate::exit::Failure;
 
@@ -122,9 +122,31 @@ impl Plan<'_> {
             params.extended_key_usages = leaf.usages.to_vec();
             let key = KeyPair::generate().map_err(Failure::from_error)?;
             let certificate = params.signed_by(&key, &issuer).map_err(Failure::from_error)?;
+            self.check_issuer(ca, leaf, &certificate)?;
             self.add_pair(leaf.name, &certificate, &key);
         }
         Ok(())
+    }
+
+    /// Refuses a certificate that the existing file of its CA does not verify.
+    fn check_issuer(&self, ca: &str, leaf: &Leaf<'_>, new: &Certificate) -> Result<(), Failure> {
+        if !self.has_pair(ca)? {
+            return Ok(());
+        }
+        let file = self.directory.join(format!("{ca}.pem"));
+        let ca = Some((file.clone(), read_certificates(&file)?));
+        let chain = Some((leaf.name.into(), vec![new.der().clone()]));
+        let usage = match leaf.usages[0] {
+            ExtendedKeyUsagePurpose::ServerAuth => KeyUsage::server_auth(),
+            _ => KeyUsage::client_auth(),
+        };
+        CertificatesInUse { chain, ca }.verify(usage).map_err(|_| {
+            Failure::usage(format!(
+                "{} and its key are not a CA that this command has created; issue certificates \
+                 with the tool of that CA, or use an empty directory",
+                file.display()
+            ))
+        })
     }
 
     /// Reads a CA, or adds a new one.
@@ -134,8 +156,9 @@ impl Plan<'_> {
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         if self.has_pair(name)? {
             let file = self.directory.join(format!("{name}.key"));
-            let pem = fs::read_to_string(&file).map_err(Failure::at(&file))?;
-            return Ok(Issuer::new(params, KeyPair::from_pem(&pem).map_err(Failure::at(&file))?));
+            let pem = fs::read(&file).map_err(Failure::at(&file))?;
+            let key = key_from_pem(&pem).map_err(Failure::at(&file))?;
+            return Ok(Issuer::new(params, KeyPair::try_from(&key).map_err(Failure::at(&file))?));
         }
         // A new CA would not match the existing server or peer certificate.
         let signed = if name == "ca" { "server.pem" } else { "peer.pem" };
@@ -178,10 +201,14 @@ pub(crate) fn server_name(host: &str) -> Result<ServerName<'static>, Failure> {
     })
 }
 
+fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, Failure> {
+    certificates_from_pem(&fs::read(file).map_err(Failure::at(file))?).map_err(Failure::at(file))
+}
+
 /// Refuses an existing certificate that lacks one of the hosts.
 fn check_hosts(file: &Path, leaf: &Leaf<'_>) -> Result<(), Failure> {
-    let der = CertificateDer::from_pem_file(file).map_err(Failure::at(file))?;
-    let certificate = EndEntityCert::try_from(&der).map_err(Failure::at(file))?;
+    let chain = read_certificates(file)?;
+    let certificate = EndEntityCert::try_from(&chain[0]).map_err(Failure::at(file))?;
     for host in leaf.hosts {
         if certificate.verify_is_valid_for_subject_name(&server_name(host)?).is_err() {
             return Err(Failure::usage(format!(
