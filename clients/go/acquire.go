@@ -7,9 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"strconv"
 	"time"
-	"unicode/utf8"
 
 	"example.com/leasehold/clients/go/internal/clock"
 )
@@ -104,14 +102,6 @@ func (o Options) isExclusive() bool { return !o.Shared && o.Slots == 0 }
 
 // isTooShort catches durations without a unit, such as 60, which means 60 ns.
 func isTooShort(d time.Duration) bool { return d != 0 && d < time.Millisecond }
-
-// checkText refuses bytes that are not UTF-8, because encoding/json would replace them, and so merge two names.
-func checkText(field, text string) error {
-	if !utf8.ValidString(text) {
-		return badField(field, strconv.Quote(text), "UTF-8")
-	}
-	return nil
-}
 
 // Do acquires a lease, runs work under it, and ends it. The context of work ends with ctx, and with [Lease.Context].
 // The client renews the lease until work has returned, even if ctx has ended.
@@ -269,7 +259,7 @@ func (c *Client) acquire(ctx context.Context, resource string, options Options, 
 		}
 		if !time.Now().Before(deadline) {
 			return nil, newError("OUTCOME_UNKNOWN", "%s needs a new claim, but no time is left; the last one ended with: %s",
-				resource, failure.Message)
+				quoteName(resource), failure.Message)
 		}
 	}
 }
@@ -353,7 +343,7 @@ func (c *Client) refresh(ctx context.Context, lease *Lease, deadline time.Time) 
 		case len(results) == 1 && results[0].failure() != nil:
 			return results[0].failure()
 		case len(results) != 1 || results[0].Claim.Lease.Token != lease.token:
-			return newError("OUTCOME_UNKNOWN", "the grant of %s ended before it arrived", lease.resource)
+			return newError("OUTCOME_UNKNOWN", "the grant of %s ended before it arrived", quoteName(lease.resource))
 		}
 		lease.extend(renewed.sent, results[0].Claim.Lease, clock.Now())
 	}

@@ -195,7 +195,7 @@ func TestCredentialsAreReloadedAndErrorsIdentifyTheBadOne(t *testing.T) {
 
 	t.Setenv("LEASEHOLD_CERT", dir+"/nobody.pem")
 	t.Setenv("LEASEHOLD_KEY", dir+"/nobody.key")
-	t.Setenv("LEASEHOLD_BEARER_FILE", "")
+	must(t, os.Unsetenv("LEASEHOLD_BEARER_FILE"))
 	_, err := connect(t, leasehold.Config{Endpoints: []string{address}}).Acquire(t.Context(), "a", leasehold.Options{})
 	fails(t, err, "NOT_ALLOWED", "cn:nobody has no permissions", "hold")
 }

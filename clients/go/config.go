@@ -7,23 +7,25 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"net/netip"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
 	"time"
 )
 
 // Config configures a [Client] or a [Store]. The zero Config takes everything from the environment variables that the
-// leasehold CLI reads.
+// leasehold CLI reads. Their values are trimmed. A variable that names a file must be unset or not empty.
 type Config struct {
 	// Endpoints are the addresses of 1 to 64 nodes, as "host:port". List all nodes, although the client discovers the
 	// others from the first that responds. A host name expands to all its IP addresses. A TCP load balancer also works.
-	// Default: LEASEHOLD_ENDPOINTS, separated by commas.
+	// An entry may have several addresses, separated by commas. Default: LEASEHOLD_ENDPOINTS.
 	Endpoints []string
 
 	// Stores are the addresses for [NewStore], in the same form. All stores must have the same database, because each
-	// database has its own high-water marks. Default: LEASEHOLD_STORE, separated by commas.
+	// database has its own high-water marks. Default: LEASEHOLD_STORE.
 	Stores []string
 
 	// ClusterID is the id of the only cluster that the client may use, as "leasehold status" shows it. Default:
@@ -62,16 +64,23 @@ type Config struct {
 	logs      *logQueue         // behind Logger, once the defaults are applied
 }
 
-func (c Config) getenv(variable string) string {
+// lookupEnv returns the exact value of a variable.
+func (c Config) lookupEnv(variable string) (value string, isSet bool) {
 	if c.IgnoreEnv {
-		return ""
+		return "", false
 	}
-	return os.Getenv(variable)
+	return os.LookupEnv(variable)
+}
+
+// getenv returns the trimmed value of a variable.
+func (c Config) getenv(variable string) string {
+	value, _ := c.lookupEnv(variable)
+	return trim(value)
 }
 
 // withDefaults checks the fields, and fills those that are empty.
 func (c Config) withDefaults() (Config, error) {
-	c.ClusterID = cmp.Or(c.ClusterID, strings.TrimSpace(c.getenv("LEASEHOLD_CLUSTER_ID")))
+	c.ClusterID = cmp.Or(trim(c.ClusterID), c.getenv("LEASEHOLD_CLUSTER_ID"))
 	c.Holder = cmp.Or(c.Holder, defaultHolder())
 	c.Timeout = cmp.Or(c.Timeout, 10*time.Second)
 	c.logs = &logQueue{}
@@ -80,45 +89,54 @@ func (c Config) withDefaults() (Config, error) {
 	case c.Timeout < time.Millisecond || c.Timeout > time.Hour:
 		return c, badField("Config.Timeout", c.Timeout, "1 ms to 1 h")
 	case len(c.ClusterID) > 256 || strings.ContainsFunc(c.ClusterID, isNotGraphic):
-		return c, badField("the cluster id", strconv.Quote(c.ClusterID), "the id that `leasehold status` shows")
+		return c, badField("the cluster id", strconv.Quote(c.ClusterID),
+			"the id that `leasehold status` shows, in Config.ClusterID or LEASEHOLD_CLUSTER_ID")
 	}
 	return c, checkText("Config.Holder", c.Holder)
 }
 
 // addresses checks the endpoints (by default those in listed, from the environment), and returns them as host:port.
 func (s *service) addresses(endpoints []string, listed string, usesTLS bool) ([]string, error) {
-	if len(endpoints) == 0 && listed != "" {
-		endpoints = strings.Split(listed, ",")
+	field := "an endpoint in " + s.variable
+	if len(endpoints) > 0 {
+		field, listed = "an endpoint in "+s.setting, strings.Join(endpoints, ",")
 	}
+	endpoints = splitTrimmed(listed, ",")
 	if len(endpoints) == 0 || len(endpoints) > 64 {
-		return nil, badField("the number of endpoints", len(endpoints), "1 to 64; set "+s.setting+" or "+s.variable)
+		return nil, badField("the number of endpoints", len(endpoints), "1 to 64, as host:port; set "+s.setting+" or "+s.variable)
 	}
-	scheme, allowed := "http://", "host:port; for https://, set Config.TLS or LEASEHOLD_CA"
+	scheme, allowed := "http://", "host:port, separated by commas; for https://, set Config.TLS or LEASEHOLD_CA"
 	if usesTLS {
-		scheme, allowed = "https://", "host:port or https://host:port, because this client uses TLS"
+		scheme, allowed = "https://", "host:port or https://host:port, separated by commas; this client uses TLS"
 	}
 	// This check comes first, because a comma in a password splits its endpoint.
-	if strings.Contains(strings.Join(endpoints, ""), "@") {
-		return nil, badField("an endpoint", "a URL with a user name or password", allowed)
+	if strings.Contains(listed, "@") {
+		return nil, badField(field, "a URL with a user name or password", allowed)
 	}
 	var addresses []string
 	for _, endpoint := range endpoints {
-		address := strings.TrimSuffix(strings.TrimPrefix(strings.TrimSpace(endpoint), scheme), "/")
+		address := strings.TrimSuffix(endpoint, "/")
+		if len(address) >= len(scheme) && strings.EqualFold(address[:len(scheme)], scheme) {
+			address = address[len(scheme):]
+		}
 		if !isAddress(address) {
 			if start, _, hasQuery := strings.Cut(endpoint, "?"); hasQuery { // It may contain a secret.
 				endpoint = start + "?..."
 			}
-			return nil, badField("an endpoint", strconv.Quote(endpoint), allowed)
+			return nil, badField(field, strconv.Quote(endpoint), allowed)
 		}
 		addresses = append(addresses, address)
 	}
 	return addresses, nil
 }
 
+var nameAndPort = regexp.MustCompile(`^[\w.-]+:[0-9]+$`)
+
 func isAddress(address string) bool {
-	host, port, err := net.SplitHostPort(address)
+	_, port, _ := net.SplitHostPort(address) // After an error, the port is empty.
 	number, portErr := strconv.ParseUint(port, 10, 16)
-	return err == nil && portErr == nil && number > 0 && host != "" && !strings.ContainsAny(host, "/ ,@")
+	_, ipErr := netip.ParseAddrPort(address)
+	return portErr == nil && number > 0 && (ipErr == nil || nameAndPort.MatchString(address))
 }
 
 func isNotGraphic(r rune) bool { return r <= ' ' || r > '~' }

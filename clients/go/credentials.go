@@ -6,7 +6,6 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
-	"encoding/pem"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -28,8 +27,9 @@ type credentials struct {
 	tls    atomic.Pointer[tls.Config]
 	bearer atomic.Pointer[string] // never nil; empty without a token
 
-	tlsFiles      [][]byte   // the contents of ca, cert and key that are in use
-	readingBearer sync.Mutex // keeps a slow read from bringing back an old token
+	tlsFiles      [][]byte            // the contents of ca, cert and key that are in use
+	roots, chain  []*x509.Certificate // parsed from tlsFiles
+	readingBearer sync.Mutex          // keeps a slow read from bringing back an old token
 }
 
 // A file is a setting that names a file.
@@ -37,6 +37,9 @@ type file struct {
 	setting string
 	path    string // empty if it is not set
 }
+
+// String shows the path, so it is only for a file that has been read.
+func (f file) String() string { return fmt.Sprintf("%s (%s)", f.path, f.setting) }
 
 // read returns the contents. Its error has the path only if that cannot be a secret, which is often given by mistake.
 func (f file) read() ([]byte, error) {
@@ -75,13 +78,24 @@ func looksLikePath(text string) bool {
 var longWord = regexp.MustCompile(`[^/._-]{16}`)
 
 func loadCredentials(config Config) (*credentials, error) {
-	fromEnv := func(variable string) file { return file{variable, config.getenv(variable)} }
+	var empty []string
+	fromEnv := func(variable string) file {
+		value, isSet := config.lookupEnv(variable)
+		if isSet && trim(value) == "" {
+			empty = append(empty, variable)
+		}
+		return file{variable, trim(value)}
+	}
 	c := &credentials{bearerFile: file{"Config.BearerFile", config.BearerFile}}
+	if config.TLS == nil {
+		c.ca, c.cert, c.key = fromEnv("LEASEHOLD_CA"), fromEnv("LEASEHOLD_CERT"), fromEnv("LEASEHOLD_KEY")
+	}
 	if config.BearerFile == "" {
 		c.bearerFile = fromEnv("LEASEHOLD_BEARER_FILE")
 	}
-	if config.TLS == nil {
-		c.ca, c.cert, c.key = fromEnv("LEASEHOLD_CA"), fromEnv("LEASEHOLD_CERT"), fromEnv("LEASEHOLD_KEY")
+	// An empty variable often comes from a template with a missing value. It must not turn TLS or authentication off.
+	if len(empty) > 0 {
+		return nil, badField(empty[0], "empty", "the path of a file; set it, or unset the variable")
 	}
 	for _, secret := range []file{c.bearerFile, c.cert, c.key} {
 		if secret.path != "" && config.TLS == nil && c.ca.path == "" {
@@ -106,9 +120,12 @@ func (c *credentials) readBearer() error {
 	if err != nil {
 		return err
 	}
-	token := strings.TrimSpace(string(content))
-	if c.bearerFile.path != "" && (token == "" || strings.ContainsFunc(token, isNotGraphic)) {
-		return fmt.Errorf("%s has no bearer token; allowed: one word of ASCII", c.bearerFile.path)
+	token := trim(string(content))
+	if c.bearerFile.path != "" && token == "" {
+		return fmt.Errorf("%s is empty; write the bearer token into it", c.bearerFile)
+	}
+	if strings.ContainsFunc(token, func(r rune) bool { return r < ' ' || r > '~' }) {
+		return fmt.Errorf("%s has no bearer token; allowed: one line of printable ASCII, saved as UTF-8", c.bearerFile)
 	}
 	c.bearer.Store(&token)
 	return nil
@@ -123,47 +140,55 @@ func (c *credentials) readTLS() error {
 	if err := cmp.Or(caErr, certErr, keyErr); err != nil || c.ca.path == "" || slices.EqualFunc(contents, c.tlsFiles, bytes.Equal) {
 		return err
 	}
-	config := &tls.Config{RootCAs: x509.NewCertPool()}
-	if !config.RootCAs.AppendCertsFromPEM(ca) {
-		return fmt.Errorf("%s (LEASEHOLD_CA) has no certificate in PEM format", c.ca.path)
+	roots, err := c.ca.certificates(ca)
+	if err != nil {
+		return err
 	}
+	config := &tls.Config{RootCAs: x509.NewCertPool()}
+	for _, root := range roots {
+		config.RootCAs.AddCert(root)
+	}
+	var chain []*x509.Certificate
 	if c.cert.path != "" {
-		pair, err := tls.X509KeyPair(cert, key)
+		chain, certErr = c.cert.certificates(cert)
+		key, keyErr = c.key.privateKey(key)
+		if err := cmp.Or(certErr, keyErr); err != nil {
+			return err
+		}
+		pair, err := tls.X509KeyPair(encodeChain(chain), key)
 		if err != nil {
-			return fmt.Errorf("%s and %s are not a valid certificate and key pair: %w", c.cert.path, c.key.path, err)
+			return fmt.Errorf("%s must match the first certificate in %s: %w", c.key, c.cert, err)
 		}
 		// With Certificates, crypto/tls would withhold a certificate of another CA, and the client would be anonymous.
 		config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil }
 	}
-	if err := c.checkDates(ca, cert); err != nil {
+	if err := c.checkDates(roots, chain); err != nil {
 		return err
 	}
 	c.tls.Store(config)
-	c.tlsFiles = contents
+	c.tlsFiles, c.roots, c.chain = contents, roots, chain
 	return nil
 }
 
 // checkDates keeps valid certificates in use if their successors are expired or not yet valid. Invalid ones are always
 // replaced, because the clock may be wrong. One valid CA is enough, but all certificates of a chain must be valid.
-func (c *credentials) checkDates(ca, cert []byte) error {
+func (c *credentials) checkDates(roots, chain []*x509.Certificate) error {
 	const problem = "%s is expired or not yet valid; install a certificate that is valid now, or correct the clock"
 	switch {
 	case c.tlsFiles == nil:
-	case slices.Contains(validity(c.tlsFiles[0]), true) && !slices.Contains(validity(ca), true):
+	case slices.Contains(validity(c.roots), true) && !slices.Contains(validity(roots), true):
 		return fmt.Errorf(problem, c.ca.path)
-	case !slices.Contains(validity(c.tlsFiles[1]), false) && slices.Contains(validity(cert), false):
+	case !slices.Contains(validity(c.chain), false) && slices.Contains(validity(chain), false):
 		return fmt.Errorf(problem, c.cert.path)
 	}
 	return nil
 }
 
-// validity reports for each certificate of a PEM file whether it is valid now.
-func validity(content []byte) (areValid []bool) {
+// validity reports for each certificate whether it is valid now.
+func validity(certificates []*x509.Certificate) (areValid []bool) {
 	now := time.Now()
-	for block, rest := pem.Decode(content); block != nil; block, rest = pem.Decode(rest) {
-		if certificate, err := x509.ParseCertificate(block.Bytes); err == nil {
-			areValid = append(areValid, !now.Before(certificate.NotBefore) && !now.After(certificate.NotAfter))
-		}
+	for _, certificate := range certificates {
+		areValid = append(areValid, !now.Before(certificate.NotBefore) && !now.After(certificate.NotAfter))
 	}
 	return areValid
 }

@@ -190,7 +190,7 @@ func TestASecretInPlaceOfAFileNameIsNotPrinted(t *testing.T) {
 			t.Setenv(name, path)
 		}
 		if !hasCA {
-			t.Setenv("LEASEHOLD_CA", "")
+			must(t, os.Unsetenv("LEASEHOLD_CA"))
 		}
 		t.Setenv(variable, value)
 		return errorOf(leasehold.New(leasehold.Config{}))

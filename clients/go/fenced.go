@@ -91,6 +91,10 @@ func (s *Store) FencedBy(grant Grant) (*FencedStore, error) {
 	case err != nil:
 		return nil, badField("Grant.Proof", "not hex", "nothing, or hex digits, as Lease.Grant sets them")
 	}
+	grant.ClusterID = trim(grant.ClusterID)
+	if err := cmp.Or(checkText("Grant.FencedAs", grant.FencedAs), checkText("Grant.ClusterID", grant.ClusterID)); err != nil {
+		return nil, err
+	}
 	return &FencedStore{store: s, grant: func() Grant { return grant }}, nil
 }
 

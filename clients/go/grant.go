@@ -1,6 +1,7 @@
 package leasehold
 
 import (
+	"cmp"
 	"encoding/hex"
 	"os"
 	"regexp"
@@ -35,7 +36,7 @@ var slotSuffix = regexp.MustCompile(`#[0-9]+$`)
 // LEASEHOLD_RESOURCE and LEASEHOLD_TOKEN. Without these two, the error has the reason BAD_FIELD.
 func GrantFromEnv() (Grant, error) {
 	const advice = "; set it, or run this program under `leasehold lock`"
-	resource, digits := os.Getenv("LEASEHOLD_RESOURCE"), os.Getenv("LEASEHOLD_TOKEN")
+	resource, digits := os.Getenv("LEASEHOLD_RESOURCE"), trim(os.Getenv("LEASEHOLD_TOKEN"))
 	if resource == "" {
 		return Grant{}, badField("LEASEHOLD_RESOURCE", "empty", "the name of a resource"+advice)
 	}
@@ -46,7 +47,10 @@ func GrantFromEnv() (Grant, error) {
 	}
 	grant := Grant{
 		FencedAs: resource, Token: token,
-		ClusterID: os.Getenv("LEASEHOLD_CLUSTER_ID"), Proof: os.Getenv("LEASEHOLD_PROOF"),
+		ClusterID: trim(os.Getenv("LEASEHOLD_CLUSTER_ID")), Proof: trim(os.Getenv("LEASEHOLD_PROOF")),
+	}
+	if err := cmp.Or(checkText("LEASEHOLD_RESOURCE", resource), checkText("LEASEHOLD_CLUSTER_ID", grant.ClusterID)); err != nil {
+		return Grant{}, err
 	}
 	// Ignore these variables if they are for another resource, because they then come from an outer "leasehold lock".
 	if fencedAs := os.Getenv("LEASEHOLD_FENCED_AS"); slotSuffix.ReplaceAllString(fencedAs, "") == resource {
@@ -64,7 +68,8 @@ func (c Config) inheritedGrant(fencedAs string) (grant Grant, isFound bool) {
 	if err != nil || innermost.FencedAs == fencedAs {
 		return innermost, err == nil
 	}
-	for _, item := range slices.Backward(strings.Split(c.getenv("LEASEHOLD_ENCLOSING"), "\t")) {
+	enclosing, _ := c.lookupEnv("LEASEHOLD_ENCLOSING")
+	for _, item := range slices.Backward(strings.Split(enclosing, "\t")) {
 		// The fields are SESSION:REQUEST_ID:TOKEN:KIND:PROOF:FENCED_AS.
 		if fields := strings.SplitN(item, ":", 6); len(fields) == 6 && fields[5] == fencedAs {
 			token, err := strconv.ParseUint(fields[2], 10, 64)

@@ -130,7 +130,7 @@ func (c *Client) explainRefusal(
 	}
 	if !isValid && lost != nil {
 		return newError("OUTCOME_UNKNOWN", "%s is blocked by this client's own lost lease with token %d; "+
-			"release that lease when its work has stopped", resource, lost.token)
+			"release that lease when its work has stopped", quoteName(resource), lost.token)
 	}
 	delay := c.ownDelay(resource)
 	var state resourceState // stays empty without the "inspect" permission
@@ -148,7 +148,7 @@ func (c *Client) explainRefusal(
 	case delay == nil:
 	case refusal.Reason != "HELD" && delay.mayBlock(state):
 		return newError("OUTCOME_UNKNOWN", "%s is blocked by the lock-delay or hold_at_least of this client's own lost lease "+
-			"or unused grant, so possibly nobody does the work; wait for its end, or use `leasehold force-release`", resource)
+			"or unused grant, so possibly nobody does the work; wait for its end, or use `leasehold force-release`", quoteName(resource))
 	default:
 		c.mu.Lock()
 		defer c.mu.Unlock()
@@ -195,7 +195,7 @@ func (c *Client) awaitCancels(ctx context.Context, resource string, deadline tim
 			return interrupted(ctx, cancel.lastFault.Load())
 		case <-timeout.C:
 		}
-		failure := newError("OUTCOME_UNKNOWN", "%s may be blocked by this client's own claim, whose Cancel is not confirmed", resource)
+		failure := newError("OUTCOME_UNKNOWN", "%s may be blocked by this client's own claim, whose Cancel is not confirmed", quoteName(resource))
 		if fault := cancel.lastFault.Load(); fault != nil {
 			failure.Message += ": " + fault.Message
 		}
@@ -213,10 +213,10 @@ func (c *Client) ownDelay(resource string) *lockDelay {
 
 // waitOver returns the error for a wait that timed out. It includes the holder or lock-delay, if state has one.
 func waitOver(resource string, wait time.Duration, state resourceState) *Error {
-	failure := newError("WAIT_OVER", "%s was not acquired within %v", resource, wait)
+	failure := newError("WAIT_OVER", "%s was not acquired within %v", quoteName(resource), wait)
 	if state.Lease != nil {
 		holder, token := state.Lease.Holder, strconv.FormatUint(state.Lease.Token, 10)
-		failure.Message += fmt.Sprintf(": it is held by %s with token %s", cmp.Or(holder, "an unnamed client"), token)
+		failure.Message += fmt.Sprintf(": it is held by %s with token %s", cmp.Or(quoteName(holder), "an unnamed client"), token)
 		failure.Metadata = map[string]string{"holder": holder, "token": token}
 	} else if state.LockDelayEndsIn > 0 {
 		failure.Message += fmt.Sprintf(": its lock-delay lasts another %v", time.Duration(state.LockDelayEndsIn))

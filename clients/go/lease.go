@@ -141,7 +141,9 @@ func (l *Lease) Proof() []byte {
 }
 
 // String describes the lease for logs. It hides the request id, because any client that knows it can end the lease.
-func (l *Lease) String() string { return fmt.Sprintf("%s with token %d", l.fencedAs, l.token) }
+func (l *Lease) String() string {
+	return fmt.Sprintf("%s with token %d", quoteName(l.fencedAs), l.token)
+}
 
 // Check returns nil if the lease is valid now, even after a stop notice. Otherwise its error matches [ErrLost], and
 // says why. It reads the clock and makes no request, so it is cheap, and correct even after a pause of the process.

@@ -76,7 +76,7 @@ func (w *shardWorker) join(ctx context.Context, note workerNote) (*Lease, error)
 func (w *shardWorker) checkCount(ctx context.Context, workers []resourceState, token uint64) error {
 	mismatch := func(worker string, count int) error {
 		return badField("the number of shards", w.count, fmt.Sprintf("%d, because the worker %q of %s uses that shard count; "+
-			"to change it, stop all workers, and move the data to a group with a new name", count, worker, w.group))
+			"to change it, stop all workers, and move the data to a group with a new name", count, worker, quoteName(w.group)))
 	}
 	for _, state := range workers {
 		if state.Lease == nil || state.Lease.Token >= token {
@@ -140,7 +140,7 @@ func (w *shardWorker) followWorkers(ctx context.Context, lease *Lease) error {
 		if hasWorked {
 			sleep(ctx, relistPause)
 		} else {
-			w.pauseOrLeave(ctx, newError("UNREACHABLE", "the watch of %s has not started: %s", w.prefix, fault.Message))
+			w.pauseOrLeave(ctx, newError("UNREACHABLE", "the watch of %s has not started: %s", quoteName(w.prefix), fault.Message))
 		}
 	}
 	return ctx.Err()

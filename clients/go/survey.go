@@ -84,7 +84,7 @@ func (c *cluster) ask(name *name, n *node) {
 		// Replace the node's message, because it asks for "inspect" on all resources. Any permission is enough for Status.
 		principal := failure.Metadata["principal"]
 		failure = newError("NOT_ALLOWED", "%s has no permissions; a rule in the access file of %s must give it one, "+
-			"such as \"hold\" for its resources", principal, n)
+			"such as \"hold\" for its resources", quoteName(principal), n)
 		failure.Metadata = map[string]string{"principal": principal}
 	case failure != nil:
 	case answer.Role == "NODE_ROLE_REMOVED":

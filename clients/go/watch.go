@@ -36,7 +36,7 @@ func (w *watcher) run(ctx context.Context) {
 			w.report(observation{err: fault})
 			return
 		case !time.Now().Before(w.deadline):
-			failure := newError(fault.Reason, "the observer cannot follow %s: %s", w.resource, fault.Message)
+			failure := newError(fault.Reason, "the observer cannot follow %s: %s", quoteName(w.resource), fault.Message)
 			failure.Metadata, failure.isTransient = fault.Metadata, true
 			if w.report(observation{err: failure}); fault.isConflict() {
 				w.client.cluster.warn(failure)

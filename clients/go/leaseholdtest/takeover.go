@@ -62,7 +62,7 @@ func (c *Cluster) TakeOver(resource string) *leasehold.Lease {
 	// With another count, a worker could not join beside the rival.
 	slots := cmp.Or(c.read(whole).Slots, slot+1)
 	if slot >= slots {
-		c.must(fmt.Errorf("cannot take over %s: it has only %d slots", resource, slots))
+		c.must(fmt.Errorf("cannot take over %q: it has only %d slots", resource, slots))
 	}
 	for {
 		lease := c.acquireByForce(rival, name, whole, resource, slots)

@@ -64,6 +64,9 @@ func main() {
 	if client, err = leasehold.New(config()); err != nil {
 		log.Fatal(err)
 	}
+	if _, isSet := os.LookupEnv("LEASEHOLD_STORE"); isSet {
+		sharedStore()
+	}
 	cancels := map[int]context.CancelFunc{}
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
 		var r request
@@ -102,6 +105,8 @@ func main() {
 			go func() { answer(r, object{}, client.Close()) }()
 		case "read":
 			go read(r)
+		case "put_inherited":
+			go func() { answer(r, object{}, putInherited(r)) }()
 		case "nest":
 			go nest(r)
 		default:
@@ -173,6 +178,19 @@ func read(r request) {
 		fields["value"] = string(entry.Value)
 	}
 	answer(r, fields, err)
+}
+
+func putInherited(r request) error {
+	grant, err := leasehold.GrantFromEnv()
+	if err != nil {
+		return err
+	}
+	data, err := sharedStore().FencedBy(grant)
+	if err != nil {
+		return err
+	}
+	_, err = data.Put(context.Background(), r.Key, []byte(r.Value))
+	return err
 }
 
 func list(r request) {
