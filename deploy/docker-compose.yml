@@ -8,13 +8,14 @@
 #
 #   export LEASEHOLD_ENDPOINTS=127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103 LEASEHOLD_STORE=127.0.0.1:7300
 #
-# Ports are published on 127.0.0.1 only, because this cluster has no TLS. docker-compose.tls.yml adds it.
+# Ports are published on 127.0.0.1 only, because this cluster has no TLS, and its web UI asks for no key. Every user of this
+# machine is an admin. docker-compose.tls.yml adds TLS.
 # `leasehold server --help` explains the variables LEASEHOLD__*.
 #
 # Back up. Move earlier files away first, because the shell empties them even if the backup fails:
 #
-#   docker compose exec -T lease-1 leasehold cluster backup - > cluster.backup
-#   docker compose exec -T lease-1 leasehold data backup - > store.backup
+#   (umask 077; docker compose exec -T lease-1 leasehold cluster backup - > cluster.backup)
+#   (umask 077; docker compose exec -T lease-1 leasehold data backup - > store.backup)
 #
 # Run the commands that `status` prints with `docker compose exec -T lease-1` before them. If it tells you to move the files out
 # of a node's data directory, delete that volume. Its name begins with the name of this directory:
@@ -120,7 +121,7 @@ services:
 
   ui:
     <<: *container
-    command: [ui, --listen, "0.0.0.0:7600"]
+    command: [ui, --listen, "0.0.0.0:7600", --no-key]
     environment: *client
     ports: ["127.0.0.1:7600:7600"]
     # Without this condition, `up --wait` treats the exit of `init` as a failure.

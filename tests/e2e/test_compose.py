@@ -7,7 +7,10 @@ import json
 import os
 import re
 import shutil
+import subprocess
+import tarfile
 from contextlib import chdir, suppress
+from io import BytesIO
 from pathlib import Path
 from unittest import mock
 from urllib.request import ProxyHandler, Request, build_opener
@@ -19,6 +22,7 @@ from testkit import ROOT, Client, attempt, block, free_port, run, wait_for
 PROJECT = f"leasehold-test-{os.getpid()}"
 NODES = ["lease-1", "lease-2", "lease-3"]
 EXEC_IN_NODE = ["docker", "compose", "exec", "-T", "lease-1"]
+TLS_FILE = "docker-compose.tls.yml"
 # A short grace period is safe, because no program uses the long leases that the tests leave behind.
 SHORT_GRACE = "1s --holders-stopped"
 
@@ -87,9 +91,9 @@ def shell(script):
     return run("bash", "-ec", script, input="")
 
 
-def documented(words):
-    """The one block of commands with these words in the header comment of the compose file."""
-    [commands] = [it for it in re.findall(r"(?:^#   .*\n)+", Path("docker-compose.yml").read_text(), re.M) if words in it]
+def documented(words, file="docker-compose.yml"):
+    """The one block of commands with these words in the header comment of a compose file."""
+    [commands] = [it for it in re.findall(r"(?:^#   .*\n)+", Path(file).read_text(), re.M) if words in it]
     return commands.replace("#   ", "").replace("deploy_", f"{PROJECT}_")
 
 
@@ -110,6 +114,20 @@ def remedy(words, read=lambda: status().stderr):
     """Waits until a text has a command with these words. Returns it as a line for the shell."""
     found = wait_for(lambda: re.search(f"`(leasehold [^`]*{words}[^`]*)`", read()), f"the advice {words!r}", pause=0.5)
     return " ".join([*EXEC_IN_NODE, found[1]])
+
+
+def mounted_keys(service: str) -> set[str]:
+    """The names of the key files in all mounts of a container."""
+    names, name = set(), container(service)
+    for mount in json.loads(run("docker", "inspect", "--format={{json .Mounts}}", name)):
+        archive = subprocess.check_output(["docker", "cp", f"{name}:{mount['Destination']}", "-"])
+        with tarfile.open(fileobj=BytesIO(archive)) as files:
+            names |= {Path(path).name for path in files.getnames() if path.endswith(".key")}
+    return names
+
+
+def copy_credentials() -> None:
+    shell(documented("compose cp", TLS_FILE))
 
 
 def http_get(url, headers=()):
@@ -216,13 +234,41 @@ class TestWithoutTls:
 
 
 class TestWithTls:
-    compose_file = "docker-compose.yml:docker-compose.tls.yml"
+    compose_file = f"docker-compose.yml:{TLS_FILE}"
 
     @pytest.fixture(autouse=True)
-    def credentials(self, client, directory, monkeypatch):
-        compose("cp", "lease-1:/certs", directory)
+    def credentials(self, client, monkeypatch):
+        copy_credentials()
         for name, file in ("CA", "ca.pem"), ("CERT", "client.pem"), ("KEY", "client.key"):
-            monkeypatch.setenv(f"LEASEHOLD_{name}", f"{directory}/certs/{file}")
+            monkeypatch.setenv(f"LEASEHOLD_{name}", f"{Path.cwd()}/certs/{file}")
+
+    def test_each_container_and_the_host_get_only_their_own_keys(self):
+        assert {service: mounted_keys(service) for service in [*NODES, "store", "init"]} == {
+            **{node: {"server.key", "peer.key", "client.key"} for node in NODES},
+            "store": {"server.key", "store.key"},
+            "init": {"client.key"},
+        }
+        assert {file.name for file in Path("certs").iterdir()} == {"ca.pem", "client.pem", "client.key"}
+        assert Path("certs/client.key").stat().st_mode & 0o777 == 0o600
+
+    def test_the_key_of_a_ca_cannot_be_copied(self, client, directory):
+        for name in "ca", "peer-ca":
+            done = client.attempt("certs", directory / "all", f"--copy={name}={directory}/copies")
+            assert done.returncode == 2 and "server, peer or a --client" in done.stderr, done
+        assert not list(directory.iterdir())
+
+    def test_the_volume_with_the_cas_is_enough_to_keep_the_clients_working(self, client):
+        compose("down")
+        run("docker", "volume", "rm", *[f"{PROJECT}_{role}-certs" for role in ("node", "store", "client")])
+        compose("up", "--wait")
+        client.run("lock", "compose/kept", "--", client.binary, "data", "put", "compose/kept", "owner", "me")
+
+    def test_new_cas_replace_all_copies(self, client):
+        old = Path("certs/ca.pem").read_text()
+        shell(documented("deploy_certs", TLS_FILE))
+        copy_credentials()
+        assert Path("certs/ca.pem").read_text() != old
+        client.run("lock", "compose/renewed", "--", client.binary, "data", "put", "compose/renewed", "owner", "me")
 
     def test_tls_admits_only_clients_with_a_certificate(self, client):
         assert "without TLS" not in compose("exec", "-T", "lease-1", "leasehold", "status")
@@ -237,6 +283,7 @@ class TestWithTls:
         client.run("cluster", "set", "claims_max", 54321)
         client.run("lock", "compose/saved", "--", client.binary, "data", "put", "compose/saved", "owner", "me")
         shell(documented("cluster backup"))
+        assert {file.stat().st_mode & 0o777 for file in Path().glob("*.backup")} == {0o600}
         wipe_volumes(*NODES)
         shell(documented("cluster restore").replace("2m", SHORT_GRACE))
         shell(documented("data restore"))
