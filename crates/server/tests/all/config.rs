@@ -280,6 +280,8 @@ fn an_invalid_environment_variable_is_reported_with_the_allowed_values() {
         ("LEASEHOLD__TIMING__HEARTBEAT__MS", "20", "`heartbeat`"),
         ("LEASEHOLD__", "s3cret", "`cluster_name`"),
         ("LEASEHOLD__TIMING__HEARTBEAT", "20", "a duration"),
+        ("LEASEHOLD__TIMING__REPLACE_EMPTIED_AFTER", "5M", "m or min"),
+        ("LEASEHOLD__CLUSTER__REQUEST_ID_RETENTION", "5M", "m or min"),
         ("LEASEHOLD__TIMING__HEARTBEAT", "1s", "5ms to 50ms"),
         ("LEASEHOLD__RUNTIME_THREADS", "s3cret", "a whole number"),
         ("LEASEHOLD__RUNTIME_THREADS", "0", "1 to 64"),
