@@ -379,5 +379,5 @@ tests:
         exp_alerts:
           - exp_labels: {service: leasehold, severity: ticket, instance: host-1, file: access.toml}
             exp_annotations:
-              summary: host-1 cannot reload access.toml, and still uses the earlier content.
+              summary: host-1 cannot reload access.toml, or that certificate lacks its advertised host.
               runbook: docs/alerts.md#invalidfile
