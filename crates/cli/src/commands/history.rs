@@ -81,8 +81,11 @@ fn parse_interval(text: &str, now_ms: u64) -> Result<(u64, u64), String> {
         let (local, length) = unix_ms(date, time)?;
         // `date +%z` prints an offset as +0100, and PostgreSQL as +01.
         let offset_ms = |text: &str| {
-            let (hours, minutes) = text.split_once(':').or_else(|| text.split_at_checked(2))?;
-            let minutes = if text.len() == 2 { "00" } else { minutes };
+            let (hours, minutes) = match text.split_once(':') {
+                Some(parts) => parts,
+                None if text.len() == 2 => (text, "00"),
+                None => text.split_at_checked(2)?,
+            };
             Some(unix_ms("1970-01-01", &format!("{hours}:{minutes}"))?.0)
         };
         let first = match offset.split_at_checked(1) {
