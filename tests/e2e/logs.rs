@@ -1,10 +1,10 @@
-//! Tests that a broken stderr does not disturb a daemon, and that repeated errors do not fill its
-//! log.
+//! Tests that a broken stderr does not disturb a daemon, that repeated errors do not fill its log,
+//! and that a client's text cannot imitate a field.
 
 use std::process::{Command, Stdio};
 
-use crate::harness::timing::{LONG_TTL as TTL, stable_cluster};
-use crate::harness::wire::acquire;
+use crate::harness::timing::{LONG_TTL as TTL, stable_cluster, stable_cluster_with};
+use crate::harness::wire::{acquire, write};
 use crate::harness::{
     Cluster, Options, binary, blocked_pipe, broken_outputs, closed_pipe, full_disk, wait_for,
 };
@@ -67,6 +67,33 @@ async fn quorum_loss_and_recovery_are_each_logged_once() {
     wait_for("the return to be logged", || changes(&cluster).pop().filter(|is_lost| !is_lost));
     let alternate = changes(&cluster).windows(2).all(|pair| pair[0] != pair[1]);
     assert!(alternate, "{}", cluster.log(leader));
+}
+
+#[tokio::test]
+async fn a_name_cannot_imitate_a_field_in_either_log_format() {
+    let name = r#"a" token=1 principal=cn:ann"#;
+    for (format, field) in [("text", " resource="), ("json", "\"resource\":")] {
+        let config = format!("[log]\nformat = '{format}'\n");
+        let options =
+            Options { node_config: config.clone(), store_config: config, ..Options::default() };
+        let cluster = stable_cluster_with(1, options).await;
+        let token = cluster.acquire(acquire(name, "ann", TTL)).await.unwrap().token;
+        cluster.store_client().write(write(name, token, 1, "k", "new")).await.unwrap();
+        cluster.store_client().write(write(name, token - 1, 1, "k", "old")).await.unwrap_err();
+        let token = token.to_string();
+        let forced = cluster.cli(&["force-release", name, "--token", &token, "--reason=r"]).await;
+        assert!(forced.status.success(), "{forced:?}");
+        for (daemon, message) in
+            [(cluster.store(), "a stale token"), (&cluster.nodes[0], "a lease ")]
+        {
+            let line = wait_for(message, || {
+                let log = daemon.log();
+                let mut lines = log.lines().filter(|it| it.contains("cn:ann"));
+                lines.find(|it| it.contains(message)).map(str::to_owned)
+            });
+            assert!(line.contains(&format!("{field}{name:?}")), "{line}");
+        }
+    }
 }
 
 #[test]

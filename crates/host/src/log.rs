@@ -1,5 +1,7 @@
 //! The log of a daemon: formats `tracing` events and queues them for stderr.
 
+mod fields;
+
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{self, IsTerminal};
 use std::panic::PanicHookInfo;
@@ -14,6 +16,7 @@ use tracing_subscriber::{Layer, Registry, fmt};
 
 use crate::repeats::RepeatFilter;
 use crate::stderr;
+use fields::QuotedFields;
 
 /// What a process logs, and in which format.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -116,7 +119,9 @@ pub fn start_log(log: &LogConfig) -> Result<(), StartLogError> {
         // fails.
         .log_internal_errors(false);
     match log.format {
-        LogFormat::Text => lines.finish().with(repeats).with(filter).try_init()?,
+        LogFormat::Text => {
+            lines.fmt_fields(QuotedFields).finish().with(repeats).with(filter).try_init()?;
+        }
         LogFormat::Json => lines.json().finish().with(repeats).with(filter).try_init()?,
     }
     std::panic::set_hook(Box::new(log_panic));
@@ -130,7 +135,7 @@ fn log_panic(panic: &PanicHookInfo<'_>) {
     let panic = panic.to_string().replace('\n', " ");
     let backtrace = Backtrace::capture();
     match backtrace.status() {
-        BacktraceStatus::Captured => tracing::error!(thread, "{panic}\n{backtrace}"),
+        BacktraceStatus::Captured => tracing::error!(thread, %backtrace, "{panic}"),
         _ => tracing::error!(thread, "{panic}"),
     }
 }
