@@ -1,6 +1,9 @@
 //! HTTP/JSON on the client ports. The requests are raw HTTP/1.1, as the simplest client sends
 //! them. `tests/e2e/test_guides.py` tries curl, `buf curl` and Node.
 
+use std::io::{Seek, Write};
+use std::process::Command;
+
 use base64::Engine;
 use base64::prelude::{BASE64_STANDARD, BASE64_STANDARD_NO_PAD};
 use leasehold_api::pb::lease::v1 as pb;
@@ -114,6 +117,16 @@ fn envelope(message: &str) -> Vec<u8> {
     [&[0][..], &(message.len() as u32).to_be_bytes(), message.as_bytes()].concat()
 }
 
+fn gzip(data: impl AsRef<[u8]>) -> Vec<u8> {
+    let mut file = tempfile::tempfile().unwrap();
+    file.write_all(data.as_ref()).and_then(|()| file.rewind()).unwrap();
+    Command::new("gzip").stdin(file).output().unwrap().stdout
+}
+
+fn compressed_envelope(message: &[u8]) -> Vec<u8> {
+    [&[1][..], &(message.len() as u32).to_be_bytes(), message].concat()
+}
+
 async fn wait_for_queue_length(http: &mut HttpConnection, resource: &str, length: Value) {
     let get = json!({ "resource": resource });
     let has_length = async || {
@@ -186,7 +199,7 @@ async fn an_invalid_request_gets_a_descriptive_error_and_has_no_effect() {
         (&path, "content-type: application/grpc\r\n".into(), good.clone(), 415, "application/json"),
         (&path, String::new(), good.clone(), 415, "application/json"),
         (&path, header("origin: http://localhost"), good.clone(), 403, "web pages"),
-        (&path, header("content-encoding: gzip"), good.clone(), 501, "uncompressed"),
+        (&path, header("content-encoding: gzip"), good.clone(), 400, "invalid gzip data"),
         (&path, header("connect-timeout-ms: 5s"), good.clone(), 400, "digits"),
         (&format!("{path}?wait=5s"), JSON.into(), good.clone(), 400, "body"),
         (&format!("{LEASE}/Session"), JSON.into(), "{}".into(), 404, &path),
@@ -213,6 +226,94 @@ async fn an_invalid_request_gets_a_descriptive_error_and_has_no_effect() {
         response.contains("connection: close") && response.contains("message_bytes_max"),
         "{response}"
     );
+}
+
+#[tokio::test]
+async fn every_ordinary_form_of_a_request_gets_the_same_response() {
+    let cluster = stable_cluster(1).await;
+    let mut http = HttpConnection::connect(cluster.address(0)).await;
+    let token = http.lease("Acquire", acquire("zürich")).await["lease"]["token"].clone();
+    let (path, get) = (format!("{LEASE}/Get"), r#"{"resource":"zürich"}"#);
+    let from_windows = format!("\u{feff}{get}\r\n");
+    let header = |line: &str| format!("{JSON}{line}\r\n");
+    for (headers, body) in [
+        ("Content-Type: Application/JSON; charset=UTF-8\r\n".into(), get.into()),
+        (JSON.into(), from_windows.clone().into()),
+        (header("content-encoding: Identity"), get.into()),
+        (header("content-encoding:"), get.into()),
+        (header("content-encoding: gzip"), gzip(get)),
+        (header("Content-Encoding: GZIP"), gzip(from_windows)),
+        (header("content-encoding: x-gzip"), gzip(get)),
+        (header("accept-encoding: gzip, br, zstd"), get.into()),
+        // Java's HttpClient offers this upgrade.
+        (header("connection: Upgrade, HTTP2-Settings\r\nupgrade: h2c"), get.into()),
+    ] {
+        http.send(&path, &headers, body).await;
+        let (status, got) = http.response().await;
+        assert_eq!((status, &got["state"]["lease"]["token"]), (200, &token), "{headers}: {got}");
+    }
+
+    let doubled = http.call(&format!("/{path}"), get.parse().unwrap()).await.1;
+    assert_eq!(doubled["state"]["lease"]["token"], token, "a base URL may end in a slash");
+
+    let headers = "expect: 100-Continue\r\ntransfer-encoding: Chunked\r\ncontent-encoding: gzip";
+    http.write(format!("POST {path} HTTP/1.1\r\n{}\r\n", header(headers))).await;
+    assert_eq!(http.raw_response().await.0, 100);
+    for chunk in gzip(get).chunks(9).chain([&[][..]]) {
+        http.write([format!("{:x}\r\n", chunk.len()).as_bytes(), chunk, b"\r\n"].concat()).await;
+    }
+    assert_eq!(http.response().await.1["state"]["lease"]["token"], token);
+
+    // An empty protobuf message may be compressed or not.
+    let headers = "content-type: application/proto\r\ncontent-encoding: gzip\r\n";
+    let mut store = HttpConnection::connect(cluster.store_address()).await;
+    for body in [Vec::new(), gzip("")] {
+        store.send(&format!("{STORE}/Status"), headers, body).await;
+        assert_eq!(store.raw_response().await.0, 200);
+    }
+
+    let headers = format!("{STREAM}connect-content-encoding: gzip\r\n");
+    for body in [envelope("{}"), compressed_envelope(&gzip("{}"))] {
+        let mut watch = HttpConnection::connect(cluster.address(0)).await;
+        watch.send(&format!("{LEASE}/Watch"), &headers, body).await;
+        assert_eq!((watch.raw_response().await.0, watch.envelope().await.0), (200, 0));
+    }
+}
+
+#[tokio::test]
+async fn a_compressed_request_is_refused_if_it_expands_too_far_or_is_not_gzip() {
+    let cluster = stable_cluster(1).await;
+    // Compresses before it connects, because a server closes a new connection that stays silent.
+    let (huge, small) = (gzip(format!("{{}}{}", " ".repeat(8 << 20))), gzip("{}"));
+    for (address, service) in [(cluster.address(0), LEASE), (cluster.store_address(), STORE)] {
+        let mut http = HttpConnection::connect(address).await;
+        for (encoding, body, expected, code, words) in [
+            ("gzip", huge.clone(), 400, "out_of_range", "message_bytes_max"),
+            ("gzip", small[..15].to_vec(), 400, "invalid_argument", "invalid gzip data"),
+            ("br", b"{}".to_vec(), 501, "unimplemented", "use gzip"),
+        ] {
+            let headers = format!("{JSON}content-encoding: {encoding}\r\n");
+            http.send(&format!("{service}/List"), &headers, body).await;
+            let (status, error) = http.response().await;
+            assert_eq!((status, &error["code"]), (expected, &json!(code)), "{error}");
+            assert!(error["message"].as_str().unwrap().contains(words), "{error}");
+        }
+    }
+    let (mut watch, path) =
+        (HttpConnection::connect(cluster.address(0)).await, format!("{LEASE}/Watch"));
+    for (encoding, body, code) in [
+        ("gzip", compressed_envelope(&huge), "out_of_range"),
+        ("gzip", compressed_envelope(&small).repeat(2), "invalid_argument"),
+        ("identity", compressed_envelope(&small), "invalid_argument"),
+        ("zstd", compressed_envelope(&small), "unimplemented"),
+    ] {
+        watch.send(&path, &format!("{STREAM}connect-content-encoding: {encoding}\r\n"), body).await;
+        let (status, end) = watch.raw_response().await;
+        let error = &serde_json::from_slice::<Value>(&end[5..]).unwrap()["error"];
+        assert_eq!((status, end[0], &error["code"]), (200, 2, &json!(code)), "{error}");
+    }
+    watch.send(&path, &format!("{STREAM}content-encoding: gzip\r\n"), gzip(envelope("{}"))).await;
+    assert_eq!(watch.response().await.0, 415);
 }
 
 #[tokio::test]

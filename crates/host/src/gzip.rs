@@ -1,4 +1,4 @@
-//! Decompresses gRPC requests that are compressed with gzip, before a service reads them.
+//! Decompresses requests that are compressed with gzip, for gRPC and for HTTP/JSON.
 //!
 //! One kilobyte can expand to a megabyte, and a megabyte of empty blocks takes seconds to decode.
 //! tonic would decompress without yielding, and a port counts only the bytes on the wire. So this
@@ -25,7 +25,7 @@ use crate::envelope::{Messages, envelope};
 
 pub(crate) const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 /// The flag of a compressed message.
-const COMPRESSED: u8 = 1;
+pub(crate) const COMPRESSED: u8 = 1;
 /// The compressed bytes that are read per step. They expand to at most 260 KiB.
 const STEP_BYTES: usize = 256;
 /// The memory of a decoder, without its output.
@@ -33,29 +33,36 @@ const DECODER_BYTES: usize = 80 << 10;
 /// This much CPU time counts as one unit of work, like one received or decompressed byte.
 const NANOSECONDS_PER_WORK: usize = 16;
 
-/// Wraps a body so that its messages are decompressed. `encoding` is the value of the header
-/// [`ENCODING`].
-pub(crate) fn inflate_body(
-    body: Body,
-    encoding: Option<HeaderValue>,
-    call: &Arc<Call>,
-    max: Limit,
-) -> Result<Body, Status> {
-    let Some(encoding) = encoding.filter(|it| it != "identity") else { return Ok(body) };
-    if encoding != "gzip" {
-        let got = encoding.to_str().unwrap_or("?");
-        let why = format!("the request is compressed with {got:.20}; use gzip, or no compression");
-        let mut status = Status::unimplemented(why);
-        let accepted = MetadataValue::from_static("gzip,identity");
-        status.metadata_mut().insert("grpc-accept-encoding", accepted);
-        return Err(status);
+/// Whether the value of an encoding header asks for gzip. Fails for any other compression.
+pub(crate) fn is_gzip(encoding: Option<&HeaderValue>) -> Result<bool, Status> {
+    let got = encoding.map_or("", |it| it.to_str().unwrap_or("?"));
+    match got.to_ascii_lowercase().as_str() {
+        "" | "identity" => Ok(false),
+        "gzip" | "x-gzip" => Ok(true),
+        _ => {
+            let why =
+                format!("the request is compressed with {got:.20}; use gzip, or no compression");
+            let mut status = Status::unimplemented(why);
+            let accepted = MetadataValue::from_static("gzip,identity");
+            status.metadata_mut().insert("grpc-accept-encoding", accepted);
+            Err(status)
+        }
     }
-    let inflater = Inflater { messages: Messages::new(body), call: call.clone(), max, largest: 0 };
-    Ok(Body::new(StreamBody::new(try_unfold(inflater, Inflater::next))))
 }
 
-struct Inflater {
-    messages: Messages,
+/// Why a message was not decompressed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum InflateError {
+    #[error("invalid gzip data: {0}")]
+    Damaged(io::Error),
+    /// The call has reached a limit.
+    #[error(transparent)]
+    Refused(#[from] Status),
+}
+
+/// Decompresses the request of one call.
+#[derive(Clone)]
+pub(crate) struct Inflater {
     call: Arc<Call>,
     max: Limit,
     /// The size of the largest message so far, with its envelope. The service keeps a buffer of
@@ -64,19 +71,49 @@ struct Inflater {
 }
 
 impl Inflater {
-    async fn next(mut self) -> Result<Option<(Frame<Bytes>, Self)>, Status> {
-        let data = match self.messages.next().await? {
-            Some((COMPRESSED, message)) => envelope(0, &self.inflate(&message).await?),
+    /// `max` is the size limit of a decompressed message.
+    pub(crate) fn new(call: &Arc<Call>, max: Limit) -> Self {
+        Self { call: call.clone(), max, largest: 0 }
+    }
+
+    /// Wraps a body of envelopes so that its messages are decompressed. `encoding` is the value of
+    /// the header that names their compression.
+    pub(crate) fn wrap(self, body: Body, encoding: Option<&HeaderValue>) -> Result<Body, Status> {
+        if !is_gzip(encoding)? {
+            return Ok(body);
+        }
+        let frames = try_unfold((self, Messages::new(body)), |(it, messages)| it.next(messages));
+        Ok(Body::new(StreamBody::new(frames)))
+    }
+
+    /// Decompresses the only message of a call. It counts as memory of the request until the body
+    /// is dropped.
+    pub(crate) async fn inflate_whole(self, message: &[u8]) -> Result<Bytes, InflateError> {
+        let mut inflated = self.inflate(message).await?;
+        inflated.shrink_to_fit();
+        self.call.hold_request(message.len().max(inflated.len())).map_err(Status::from)?;
+        Ok(inflated.into())
+    }
+
+    async fn next(
+        mut self,
+        mut messages: Messages,
+    ) -> Result<Option<(Frame<Bytes>, (Self, Messages))>, Status> {
+        let data = match messages.next().await? {
+            Some((COMPRESSED, message)) => match self.inflate(&message).await {
+                Ok(message) => envelope(0, &message),
+                Err(InflateError::Refused(status)) => return Err(status),
+                Err(damaged) => return Err(Status::internal(damaged.to_string())),
+            },
             Some((flags, message)) => envelope(flags, &message),
             None => return Ok(None),
         };
         self.call.add_overhead(data.len().saturating_sub(self.largest))?;
         self.largest = self.largest.max(data.len());
-        Ok(Some((Frame::data(data), self)))
+        Ok(Some((Frame::data(data), (self, messages))))
     }
 
-    async fn inflate(&mut self, message: &[u8]) -> Result<Vec<u8>, Status> {
-        let damaged = |error: io::Error| Status::internal(format!("invalid gzip data: {error}"));
+    async fn inflate(&self, message: &[u8]) -> Result<Vec<u8>, InflateError> {
         let mut began = Instant::now();
         let mut decoder = GzDecoder::new(Vec::new());
         for step in message.chunks(STEP_BYTES) {
@@ -85,23 +122,27 @@ impl Inflater {
                 began = Instant::now();
             }
             let before = decoder.get_ref().len();
-            decoder.write_all(step).and_then(|()| decoder.flush()).map_err(damaged)?;
+            decoder
+                .write_all(step)
+                .and_then(|()| decoder.flush())
+                .map_err(InflateError::Damaged)?;
             let took = std::mem::replace(&mut began, Instant::now()).elapsed().as_nanos() as usize;
             let bytes = decoder.get_ref().len();
             self.call.slot.scheduler.add_work(bytes - before + took / NANOSECONDS_PER_WORK);
             if bytes > self.max.value {
                 let reached = self.max.reached();
-                return Err(Status::out_of_range(format!(
+                let why = format!(
                     "the decompressed message has {bytes} bytes or more: {reached}; send smaller \
                      messages"
-                )));
+                );
+                return Err(Status::out_of_range(why).into());
             }
         }
-        decoder.finish().map_err(damaged)
+        decoder.finish().map_err(InflateError::Damaged)
     }
 
     /// Lets other tasks run. Meanwhile, `bytes` count as memory of the call.
-    async fn pause(&mut self, bytes: usize) -> Result<(), Status> {
+    async fn pause(&self, bytes: usize) -> Result<(), Status> {
         // Refuses a second message before the response starts. Otherwise the service would hold the
         // first decoded message while this task yields, and that memory is not charged.
         if self.largest > 0 && !self.call.is_answered() {
@@ -142,7 +183,7 @@ mod tests {
     fn request(data: impl Into<Bytes>) -> (OpenCall, Body) {
         let call = OpenCall::new(&SlotTable::new(2).take(source(1, 1)));
         let (body, encoding) = (Body::new(Full::new(data.into())), "gzip".parse().ok());
-        let body = inflate_body(body, encoding, &call, MESSAGE_BYTES).unwrap();
+        let body = Inflater::new(&call, MESSAGE_BYTES).wrap(body, encoding.as_ref()).unwrap();
         (call, body)
     }
 
@@ -190,6 +231,14 @@ mod tests {
             assert!(body.frame().await.unwrap().is_err());
             assert_eq!(call.bytes(), 0);
         }
+    }
+
+    #[tokio::test]
+    async fn a_whole_body_is_charged_for_its_decompressed_size() {
+        let call = OpenCall::new(&SlotTable::new(2).take(source(1, 1)));
+        let (inflater, body) = (Inflater::new(&call, MESSAGE_BYTES), gzip(&vec![0; MAX]));
+        let message = inflater.inflate_whole(&body).await.unwrap();
+        assert_eq!((message.len(), call.bytes()), (MAX, MAX));
     }
 
     #[tokio::test]

@@ -35,7 +35,7 @@ use crate::accept::routes::{Answer, Routes};
 use crate::accept::slot::SlotTable;
 use crate::accept::source::{ConnectionInfo, Remote, new_connection_source};
 use crate::accept::window::{CONNECTION_WINDOW_BYTES, MEMBER_WINDOW_BYTES, STREAM_WINDOW_BYTES};
-use crate::gzip;
+use crate::gzip::{self, Inflater};
 use crate::tls::handshake::handshake;
 use crate::tls::server::TlsServer;
 
@@ -149,7 +149,8 @@ pub struct PortOptions {
 }
 
 /// Handles a non-gRPC request. The body is subject to the port's limits, and the extensions contain
-/// the [`CallInfo`]. If the port has refused the request, the body is replaced by the error status.
+/// the [`CallInfo`] and the call's `Inflater`. If the port has refused the request, the body is
+/// replaced by the error status.
 pub type Gateway = Arc<dyn Fn(Request<Result<Body, Status>>) -> Answer + Send + Sync>;
 
 /// Serves these connections until `shutdown` resolves and in-flight calls are done. Ends early if
@@ -264,8 +265,7 @@ fn authenticate(
             if certified.is_none() {
                 return Err(refuse("it was sent over a connection without TLS; rotate it"));
             }
-            let token =
-                header.as_bytes().strip_prefix(b"Bearer ").filter(|token| !token.is_empty());
+            let token = bearer_token(header);
             let token = token.ok_or_else(|| refuse("the header is not \"Bearer TOKEN\""))?;
             let token = BearerHash::of(token);
             let owner = access.get().owner_of(&token).cloned();
@@ -275,6 +275,12 @@ fn authenticate(
     };
     let call = CallInfo::without_port(principal, bearer, connection.slot.source);
     Ok(CallInfo { address: connection.address, ..call })
+}
+
+/// The token in an `Authorization` header. The scheme is case-insensitive (RFC 9110, section 11.1).
+fn bearer_token(header: &HeaderValue) -> Option<&[u8]> {
+    let (scheme, token) = header.as_bytes().split_at_checked("bearer ".len())?;
+    Some(token.trim_ascii()).filter(|it| scheme.eq_ignore_ascii_case(b"bearer ") && !it.is_empty())
 }
 
 /// The client's time limit for a call, from the header `grpc-timeout`: a number and a unit. A
@@ -398,6 +404,10 @@ impl CallHandler {
         // Among non-gRPC calls, only reflection has a streaming request.
         let is_one_message = !(is_grpc || is_common && request.version() == Version::HTTP_2);
         let encoding = request.headers_mut().remove(gzip::ENCODING).filter(|_| is_grpc);
+        let inflater = Inflater::new(call, max);
+        if !is_grpc {
+            request.extensions_mut().insert(inflater.clone());
+        }
         request.map(|body| {
             let mut body = RequestBody::new(Arc::clone(call), body, max);
             if self.options.members_only {
@@ -406,7 +416,7 @@ impl CallHandler {
             } else if is_one_message {
                 body.read_as_one_message();
             }
-            gzip::inflate_body(Body::new(body), encoding, call, max)
+            inflater.wrap(Body::new(body), encoding.as_ref())
         })
     }
 
@@ -427,6 +437,16 @@ impl CallHandler {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_scheme_of_a_bearer_token_is_case_insensitive() {
+        for text in ["Bearer aB", "bearer aB", "BEARER  aB"] {
+            assert_eq!(bearer_token(&HeaderValue::from_static(text)), Some(&b"aB"[..]), "{text}");
+        }
+        for text in ["", "aB", "Bearer", "Bearer  ", "BeareraB", "Basic aB"] {
+            assert_eq!(bearer_token(&HeaderValue::from_static(text)), None, "{text}");
+        }
+    }
 
     #[test]
     fn the_grpc_timeout_header_is_parsed_in_every_unit_and_ignored_if_malformed() {

@@ -43,6 +43,8 @@ impl Converter {
         descriptor: MessageDescriptor,
         json: Bytes,
     ) -> Result<Bytes, Problem> {
+        // Windows tools write a byte order mark, which a parser may ignore (RFC 8259, section 8.1).
+        let json = json.slice_ref(json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&json));
         Ok(self.run(call, json.len(), move || parse(descriptor, &json)).await??)
     }
 
@@ -94,8 +96,8 @@ fn parse(descriptor: MessageDescriptor, json: &[u8]) -> Result<Bytes, BadField> 
         let end = (lines.map(<[u8]>::len).sum::<usize>() + error.column().max(1)).min(json.len());
         let quote = String::from_utf8_lossy(&json[end.saturating_sub(QUOTED_BYTES)..end]);
         let allowed = format!(
-            "a JSON object with some of the fields {}, durations in seconds such as '90s', and \
-             bytes in base64",
+            "a JSON object in UTF-8 with some of the fields {}, durations in seconds such as \
+             '90s', and bytes in base64",
             fields(&descriptor)
         );
         BadField::new("body", format!("`{quote}` ({:.200})", error.to_string()), allowed)

@@ -65,6 +65,14 @@ impl Method {
             CallKind::Reflection => &["application/connect+proto"],
         }
     }
+
+    /// The header that names the compression of a request, and the one that offers compressions.
+    pub(super) fn encoding_headers(&self) -> [&'static str; 2] {
+        match self.calls {
+            CallKind::Unary => ["content-encoding", "accept-encoding"],
+            _ => ["connect-content-encoding", "connect-accept-encoding"],
+        }
+    }
 }
 
 pub(super) fn all() -> &'static [Method] {

@@ -17,17 +17,18 @@ use http_body::Frame;
 use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::header::{self, HeaderMap, HeaderValue};
 use hyper::http::request::Parts;
-use hyper::{Request, Response, StatusCode, Version};
+use hyper::{Request, Response, StatusCode, Uri, Version};
 use leasehold_api::Problem;
 use leasehold_types::BadField;
 use tokio::time::{Instant, timeout_at};
-use tonic::Status;
 use tonic::body::Body;
+use tonic::{Code, Status};
 
 use crate::accept::call::CallInfo;
 use crate::accept::routes::Routes;
 use crate::accept::serve::{Gateway, PortStatus};
-use crate::envelope::{ENVELOPE_BYTES, Messages, check_status, envelope, is_one_message};
+use crate::envelope::{ENVELOPE_BYTES, Messages, check_status, envelope};
+use crate::gzip::{COMPRESSED, InflateError, Inflater, is_gzip};
 use error::Error;
 use json::Converter;
 use method::{CallKind, Method};
@@ -80,9 +81,16 @@ impl Connect {
         };
         let answer =
             with_deadline(call.deadline, async { self.forward(call, head, body?).await }).await;
-        answer.unwrap_or_else(|status| match call.method.calls {
-            CallKind::Unary => Error::of(&status, call.method).into_response(),
-            _ => buffered_response(call.content_type(), end_of_stream(call, Some(&status))),
+        answer.unwrap_or_else(|status| {
+            let mut response = match call.method.calls {
+                CallKind::Unary => Error::of(&status, call.method).into_response(),
+                _ => buffered_response(call.content_type(), end_of_stream(call, Some(&status))),
+            };
+            if status.code() == Code::Unimplemented {
+                let [_, offer] = call.method.encoding_headers();
+                response.headers_mut().insert(offer, HeaderValue::from_static("gzip"));
+            }
+            response
         })
     }
 
@@ -92,7 +100,12 @@ impl Connect {
             |it: &&Method| it.calls != CallKind::Reflection || head.version == Version::HTTP_2;
         let served = || method::all().iter().filter(|it| self.routes.serves(it.path)).filter(fits);
         let (path, headers) = (head.uri.path(), &head.headers);
-        let Some(method) = served().find(|method| method.path == path) else {
+        // Clients send two slashes if their base URL ends in one. That is not allowed for
+        // reflection, because the port recognises its path to charge its memory.
+        let is_doubled = |it: &Method| {
+            it.calls != CallKind::Reflection && path.strip_prefix('/') == Some(it.path)
+        };
+        let Some(method) = served().find(|method| method.path == path || is_doubled(method)) else {
             let paths = served().filter(|it| it.calls != CallKind::Reflection).map(|it| it.path);
             let paths = paths.collect::<Vec<_>>().join(", ");
             let why = format!("this port has no HTTP method {path:.200}; send a POST to {paths}");
@@ -118,11 +131,12 @@ impl Connect {
             let why = format!("the Content-Type is \"{got:.100}\", but must be {allowed}");
             return refuse(StatusCode::UNSUPPORTED_MEDIA_TYPE, why);
         };
-        for name in ["content-encoding", "connect-content-encoding"] {
-            if let Some(got) = header_text(headers, name).filter(|got| *got != "identity") {
-                let why = format!("the request is compressed with {got:.20}; send it uncompressed");
-                return refuse(StatusCode::NOT_IMPLEMENTED, why);
-            }
+        if method.calls != CallKind::Unary
+            && !matches!(is_gzip(headers.get(header::CONTENT_ENCODING)), Ok(false))
+        {
+            let why = "a stream cannot have a Content-Encoding; compress each message, and send \
+                       Connect-Content-Encoding: gzip";
+            return refuse(StatusCode::UNSUPPORTED_MEDIA_TYPE, why.to_owned());
         }
         // Like unknown fields, query parameters must not be silently ignored.
         if let Some(query) = head.uri.query() {
@@ -144,17 +158,38 @@ impl Connect {
     async fn forward(
         self: &Arc<Self>,
         call: Call,
-        head: Parts,
+        mut head: Parts,
         mut body: Body,
     ) -> Result<Response<Body>, Status> {
         let info = head.extensions.get::<CallInfo>().expect("the port adds it").clone();
-        if call.method.calls != CallKind::Reflection {
+        let inflater = head.extensions.remove::<Inflater>().expect("the port adds it");
+        let [encoding, _] = call.method.encoding_headers();
+        let encoding = head.headers.remove(encoding);
+        if call.method.calls == CallKind::Reflection {
+            body = inflater.wrap(body, encoding.as_ref())?;
+        } else {
             // Keeps the original body alive during the conversion, so that its bytes stay charged.
             let message = (&mut body).collect().await?.to_bytes();
-            let message = self.decode(call, &info, message).await;
-            let count = |problem: &Problem| self.status.count_refusal(call.method.path, problem);
-            body = Body::new(Full::new(envelope(0, &message.inspect_err(count)?)));
+            let count = |problem: Problem| {
+                self.status.count_refusal(call.method.path, &problem);
+                Status::from(problem)
+            };
+            let (mut message, is_compressed) = unpack(call, message, is_gzip(encoding.as_ref())?)
+                .map_err(|it| count(it.into()))?;
+            // Connect does not decompress an empty message, whatever its headers say.
+            if is_compressed && !message.is_empty() {
+                message = inflater.inflate_whole(&message).await.map_err(|error| match error {
+                    InflateError::Refused(status) => status,
+                    damaged => {
+                        let allowed = "one gzip stream, as its header says";
+                        count(BadField::new("body", damaged.to_string(), allowed).into())
+                    }
+                })?;
+            }
+            let message = self.decode(call, &info, message).await.map_err(count)?;
+            body = Body::new(Full::new(envelope(0, &message)));
         }
+        head.uri = Uri::from_static(call.method.path);
         let Ok(answer) = self.routes.start(Request::from_parts(head, body)).await;
         check_status(answer.headers())?;
         let mut messages = Messages::new(answer.into_body());
@@ -175,15 +210,8 @@ impl Connect {
         Ok(response(call.content_type(), Body::new(body)))
     }
 
-    /// Converts the body of a request to a protobuf message.
-    async fn decode(&self, call: Call, info: &CallInfo, mut body: Bytes) -> Result<Bytes, Problem> {
-        if call.method.calls == CallKind::Watch {
-            if !is_one_message(&body) {
-                let allowed = "a zero byte, the length of the message in four bytes, the message";
-                return Err(BadField::new("body", "no envelope", allowed).into());
-            }
-            body = body.slice(ENVELOPE_BYTES..);
-        }
+    /// Converts the message of a request to protobuf.
+    async fn decode(&self, call: Call, info: &CallInfo, body: Bytes) -> Result<Bytes, Problem> {
         match call.method.descriptor.as_ref().filter(|_| call.is_json) {
             Some(method) => self.converter.parse(info, method.input(), body).await,
             None => Ok(body),
@@ -216,6 +244,29 @@ impl Connect {
                 end => (end_of_stream(call, end.err().as_ref()), None),
             })
         })
+    }
+}
+
+/// The only message in the body of a request, and whether it is compressed.
+fn unpack(call: Call, body: Bytes, has_gzip_header: bool) -> Result<(Bytes, bool), BadField> {
+    if call.method.calls == CallKind::Unary {
+        return Ok((body, has_gzip_header));
+    }
+    let flags = body.split_first_chunk::<ENVELOPE_BYTES>().and_then(|(head, message)| {
+        let [flags, length @ ..] = *head;
+        (u32::from_be_bytes(length) as usize == message.len()).then_some(flags)
+    });
+    match (flags, has_gzip_header) {
+        (Some(0), _) => Ok((body.slice(ENVELOPE_BYTES..), false)),
+        (Some(COMPRESSED), true) => Ok((body.slice(ENVELOPE_BYTES..), true)),
+        (Some(COMPRESSED), false) => {
+            let allowed = "no compression, or the header Connect-Content-Encoding: gzip";
+            Err(BadField::new("body", "a compressed message", allowed))
+        }
+        _ => {
+            let allowed = "a zero byte, the length of the message in four bytes, the message";
+            Err(BadField::new("body", "no envelope", allowed))
+        }
     }
 }
 
