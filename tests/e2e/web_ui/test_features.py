@@ -84,7 +84,7 @@ def test_a_revoked_lease_stays_held_and_then_appears_with_its_reason(browser, cl
     assert cluster.is_held("deploy/api", token)
     cluster.run("release", "deploy/api", "--token", token)
     browser.wait_for_text("#panel", "The lease of ci-2 was revoked")
-    browser.wait_for_text("#panel .event", "(bearer:oncall) revoked it: moving it")
+    browser.wait_for_text("#panel .event", "It was revoked by bearer:oncall: moving it")
 
 
 def test_a_stale_force_release_dialog_does_not_affect_the_next_holder(browser, cluster, ui):
