@@ -19,11 +19,6 @@ fn announced_bytes(bytes: &[u8]) -> Option<usize> {
     Some(ENVELOPE_BYTES.saturating_add(u32::from_be_bytes(*length) as usize))
 }
 
-/// Whether `bytes` is exactly one complete message whose envelope has no flags.
-pub(crate) fn is_one_message(bytes: &[u8]) -> bool {
-    bytes.first() == Some(&0) && announced_bytes(bytes) == Some(bytes.len())
-}
-
 /// Reads the messages of a gRPC body.
 pub(crate) struct Messages {
     body: Body,
