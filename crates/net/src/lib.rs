@@ -23,9 +23,8 @@ pub use per_process::PerProcess;
 pub use reload::{LoadError, Reloadable, redact_if_secret};
 pub use runtime::{Runtime, Tokio};
 pub use stream::ByteStream;
-pub use tls::config::{
-    BadTls, CertificatesInUse, LoadedTls, TlsFiles, load_server_tls, provider as tls_provider,
-};
+pub use tls::certificates::{CertificatesInUse, provider as tls_provider};
+pub use tls::config::{BadTls, LoadedTls, TlsFiles, load_server_tls};
 pub use tls::dates::check_ca_replacement;
 pub use tls::flaw::{CertificateFlaw, rustls_cause};
 pub use tls::pem::{BadPem, certificates_from_pem, key_from_pem};

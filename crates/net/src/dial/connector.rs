@@ -25,7 +25,8 @@ use crate::dial::rejection::Rejections;
 use crate::dial::tcp::Dialer;
 use crate::reload::{LoadError, Reloadable};
 use crate::stream::ByteStream;
-use crate::tls::config::{CertificatesInUse, TlsClient, TlsFiles};
+use crate::tls::certificates::CertificatesInUse;
+use crate::tls::config::{TlsClient, TlsFiles};
 
 /// Builds the endpoint for an address. `connect` is the TCP connect timeout, excluding the DNS
 /// lookup; it grows after each timeout. `keepalive` is both the ping interval and the ping timeout.

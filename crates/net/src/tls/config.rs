@@ -12,12 +12,12 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::client::Resumption;
-use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::server::VerifierBuilderError;
 use tokio_rustls::rustls::{ClientConfig, Error, InconsistentKeys, RootCertStore};
 use webpki::KeyUsage;
 
 use crate::reload::{LoadError, Reloadable, redact_if_secret};
+use crate::tls::certificates::{CertificatesInUse, provider};
 use crate::tls::dates::{check_ca_replacement, check_chain_replacement};
 use crate::tls::flaw::{CertificateFlaw, explain_handshake};
 use crate::tls::pem::{BadPem, certificates_from_pem, key_from_pem};
@@ -74,15 +74,6 @@ pub struct LoadedTls<T> {
     pub certificates: CertificatesInUse,
 }
 
-/// The certificates of a client or server, with the paths of their files.
-#[derive(Clone, Debug, Default)]
-pub struct CertificatesInUse {
-    /// The chain that this side presents.
-    pub chain: Option<(PathBuf, Vec<CertificateDer<'static>>)>,
-    /// The CAs that this side trusts.
-    pub ca: Option<(PathBuf, Vec<CertificateDer<'static>>)>,
-}
-
 /// The client's side of TLS.
 #[derive(Clone, Debug)]
 pub(crate) struct TlsClient {
@@ -132,16 +123,6 @@ impl TlsClient {
             .await
             .map_err(explain_handshake)
     }
-}
-
-/// The rustls crypto provider. It is always passed explicitly, so that an application with two
-/// providers need not install a process-wide default.
-pub fn provider() -> Arc<CryptoProvider> {
-    #[expect(
-        deprecated,
-        reason = "ring has no post-quantum key exchange, but leases are not long-lived secrets"
-    )]
-    Arc::new(ring::default_provider())
 }
 
 type Pair = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);

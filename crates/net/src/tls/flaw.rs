@@ -91,7 +91,8 @@ mod tests {
     use tokio_rustls::TlsAcceptor;
     use tokio_rustls::rustls::ServerConfig;
 
-    use crate::tls::config::{TlsClient, TlsFiles, provider};
+    use crate::tls::certificates::provider;
+    use crate::tls::config::{TlsClient, TlsFiles};
 
     const VERSION_1: &str = "\
 -----BEGIN CERTIFICATE-----

@@ -7,10 +7,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
-use webpki::{EndEntityCert, KeyUsage};
+use webpki::KeyUsage;
 
-use crate::tls::config::{CertificatesInUse, provider};
+use crate::tls::certificates::CertificatesInUse;
 use crate::tls::dates::date_error;
 
 /// A client chooses the name, and a wildcard certificate is valid for any number of them.
@@ -27,33 +26,6 @@ impl HostsInUse {
         if all.len() < NAMES_MAX && !all.contains(host) && certificates.is_valid_for(host) {
             all.insert(host.to_owned());
         }
-    }
-}
-
-impl CertificatesInUse {
-    /// Whether this side's certificate names the host.
-    #[must_use]
-    pub fn is_valid_for(&self, host: &str) -> bool {
-        let own = self.split_chain().and_then(|(own, _)| EndEntityCert::try_from(own).ok());
-        let both = own.zip(ServerName::try_from(host).ok());
-        both.is_some_and(|(own, name)| own.verify_is_valid_for_subject_name(&name).is_ok())
-    }
-
-    /// This side's certificate, and its intermediate certificates.
-    fn split_chain(&self) -> Option<(&CertificateDer<'_>, &[CertificateDer<'_>])> {
-        self.chain.as_ref()?.1.split_first()
-    }
-
-    /// Verifies the chain as the other side would, if it had the same CAs.
-    ///
-    /// # Errors
-    /// The reason why the other side would refuse it.
-    pub fn verify(&self, usage: KeyUsage) -> Result<(), webpki::Error> {
-        let (own, intermediates) = self.split_chain().ok_or(webpki::Error::UnknownIssuer)?;
-        let cas = self.ca.iter().flat_map(|(_, all)| all).map(webpki::anchor_from_trusted_cert);
-        let (cas, own) = (cas.collect::<Result<Vec<_>, _>>()?, EndEntityCert::try_from(own)?);
-        let (algorithms, now) = (provider().signature_verification_algorithms.all, UnixTime::now());
-        own.verify_for_usage(algorithms, &cas, intermediates, now, usage, None, None).map(drop)
     }
 }
 
