@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"crypto/ecdsa"
+	"crypto/elliptic"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
@@ -158,6 +160,9 @@ func (c *credentials) readTLS() error {
 		pair, err := tls.X509KeyPair(encodeChain(chain), key)
 		if err != nil {
 			return fmt.Errorf("%s must match the first certificate in %s: %w", c.key, c.cert, err)
+		}
+		if key, isEC := chain[0].PublicKey.(*ecdsa.PublicKey); isEC && key.Curve != elliptic.P256() && key.Curve != elliptic.P384() {
+			return fmt.Errorf("%s has a key of the kind %s; allowed: RSA, P-256, P-384 and Ed25519", c.key, key.Params().Name)
 		}
 		// With Certificates, crypto/tls would withhold a certificate of another CA, and the client would be anonymous.
 		config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil }

@@ -32,7 +32,8 @@ func parsePEM(content string) (parsed pemFile, err error) {
 		return parsed, errDamagedPEM
 	}
 	for _, match := range matches {
-		if err := parsed.add(match[1], strings.Join(splitTrimmed(match[0], "\n"), "\n")); err != nil {
+		lines := splitTrimmed(strings.ReplaceAll(match[0], "\r", "\n"), "\n")
+		if err := parsed.add(match[1], strings.Join(lines, "\n")); err != nil {
 			return parsed, err
 		}
 	}
@@ -56,7 +57,8 @@ func (p *pemFile) add(label, text string) error {
 	case label == "CERTIFICATE":
 		certificate, err := x509.ParseCertificate(block.Bytes)
 		if err != nil {
-			return fmt.Errorf("%w (%w)", errDamagedPEM, err)
+			return fmt.Errorf("has a PEM certificate (number %d) that is damaged, or that Go does not support (%w); "+
+				"copy it again, or remove it", len(p.certificates)+1, err)
 		}
 		p.certificates = append(p.certificates, certificate)
 	case label != "EC PARAMETERS":

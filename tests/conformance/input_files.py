@@ -9,7 +9,7 @@ PASSWORD = "a-password-for-the-tests"
 AUTHORITY = "-addext basicConstraints=critical,CA:TRUE -addext keyUsage=critical,keyCertSign,cRLSign"
 LEAF = "-addext basicConstraints=critical,CA:FALSE -addext keyUsage=critical,digitalSignature"
 CLIENT = f"-subj /CN=operator -CA intermediate -CAkey intermediate_key {LEAF} -addext extendedKeyUsage=clientAuth"
-SERVER = f"-subj /CN=store -CA last_ca -CAkey last_ca_key {LEAF} -addext subjectAltName=DNS:localhost,IP:127.0.0.1"
+SERVER = f"-subj /CN=store -CA intermediate -CAkey intermediate_key {LEAF} -addext subjectAltName=DNS:localhost,IP:127.0.0.1"
 P256, CERTIFY = "genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256", "req -config config -x509 -days 365"
 CONFIG = "[req]\ndistinguished_name = req\n[ca]\ndefault_ca = ca\ndatabase = database\n"
 
@@ -28,6 +28,8 @@ COMMANDS = {
     "p384": "genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-384",
     "p384_sec1": "ec -in p384",
     "p384_leaf": f"{CERTIFY} -key p384 {CLIENT}",
+    "p521": "genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-521",
+    "p521_leaf": f"{CERTIFY} -key p521 {CLIENT}",
     "rsa": "genpkey -algorithm RSA",
     "rsa_pkcs1": "rsa -in rsa -traditional",
     "rsa_leaf": f"{CERTIFY} -key rsa {CLIENT}",

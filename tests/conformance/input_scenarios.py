@@ -92,13 +92,14 @@ class Table:
         }
 
     def _add_last_ca(self, files: dict[str, str]) -> None:
-        """Makes both servers trust the clients of `last_ca`, and gives the store a certificate of that CA."""
+        """Makes both servers trust the clients of `last_ca`, and gives the store a certificate of its intermediate."""
         cluster, directory = self.secure, self.testbed.directory / "openssl"
         replace_file(cluster.certs / "ca.pem", CAS.format_map(files))
         config, text = cluster.store_daemon.config, cluster.store_daemon.config.read_text()
-        for old, new in [("server.pem", "store_leaf"), ("server.key", "other_key")]:
+        for old, new in [("server.pem", "store_chain"), ("server.key", "other_key")]:
             text = text.replace(str(cluster.certs / old), str(directory / new))
         config.write_text(text)
+        (directory / "store_chain").write_text(files["store_leaf"] + files["intermediate"])
         (directory / "chain").write_text(CHAIN.format_map(files))
         cluster.tls.load_verify_locations(directory / "last_ca")
         cluster.tls.load_cert_chain(directory / "chain", directory / "key")

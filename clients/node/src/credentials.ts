@@ -15,6 +15,8 @@ import { trim } from "./text.js";
 const VARIABLES = Object.values(FILES);
 /** A usual extension, or short lower-case words. A token in base64 can begin with a slash too. */
 const PATH = /^([^=:\n]*\.(pem|key|crt|toml|txt)|~?([/._-]+[a-z0-9]{1,15})+)$/;
+/** The keys that the servers support, by their names in OpenSSL. */
+const KEY_KINDS = ["rsa", "prime256v1", "secp384r1", "ed25519"];
 /** After this time, a job may be queued in libuv's thread pool, behind those of the application. */
 const POOL_PATIENCE = 200;
 
@@ -77,8 +79,10 @@ export class Credentials {
     if (!this.#settings.caFile || (this.tls && this.#tlsContents === ca + cert + key)) return;
     const roots = readCertificates(this.#describe(0), ca).map(String);
     const identity = this.#settings.certFile ? this.#readIdentity(cert, key) : {};
+    // Without the flag, OpenSSL trusts only self-signed CAs. Vault's `issuing_ca` is usually an intermediate.
+    const options = { ca: roots, allowPartialTrustChain: true, ...identity };
     try {
-      this.tls = createSecureContext({ ca: roots, ...identity });
+      this.tls = createSecureContext(options);
     } catch (error) {
       throw invalid(`OpenSSL refuses ${this.#describe(1)} with its key: ${(error as Error).message}`);
     }
@@ -90,6 +94,11 @@ export class Credentials {
     // `createSecureContext` accepts a key of another algorithm, and the client would then be anonymous.
     if (!chain[0].checkPrivateKey(privateKey)) {
       throw invalid(`${this.#describe(2)} must match the first certificate in ${this.#describe(1)}`);
+    }
+    // OpenSSL withholds a certificate whose key the server does not support, with the same result.
+    const kind = privateKey.asymmetricKeyDetails?.namedCurve ?? privateKey.asymmetricKeyType;
+    if (!KEY_KINDS.includes(`${kind}`)) {
+      throw invalid(`${this.#describe(2)} has a key of the kind ${kind}; allowed: RSA, P-256, P-384 and Ed25519`);
     }
     return { cert: chain.join(""), key: privateKey.export({ type: "pkcs8", format: "pem" }) };
   }

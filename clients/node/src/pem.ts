@@ -43,7 +43,7 @@ function parse(file: string, content: string): { certificates: X509Certificate[]
       const allowed = "CERTIFICATE, and a private key in PKCS#8, PKCS#1 or SEC1; convert or remove that block";
       throw refusal(file, `has a PEM block with the label ${label}; allowed: ${allowed}`);
     }
-    const lines = splitTrimmed(text, "\n");
+    const lines = splitTrimmed(text.replace(/\r/g, "\n"), "\n");
     try {
       if (label === "CERTIFICATE") certificates.push(parseCertificate(lines));
       if (KEY_LABELS.includes(label)) keys.push(createPrivateKey(lines.join("\n")));

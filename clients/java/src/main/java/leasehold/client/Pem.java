@@ -58,6 +58,10 @@ final class Pem {
     if (keys.size() != 1) {
       throw Checks.invalid(name, "a file with " + keys.size() + " keys", "one private key in PEM");
     }
+    if (!PrivateKeys.isSupported(publicKey)) {
+      throw Checks.invalid(
+          name, "for a certificate with an unsupported key", "RSA, P-256, P-384 and Ed25519");
+    }
     Key key = keys.get(0);
     try {
       return PrivateKeys.decode(

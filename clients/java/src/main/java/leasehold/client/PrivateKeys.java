@@ -7,8 +7,11 @@ import java.security.KeyFactory;
 import java.security.PrivateKey;
 import java.security.PublicKey;
 import java.security.Signature;
+import java.security.interfaces.ECPublicKey;
+import java.security.interfaces.EdECPublicKey;
 import java.security.spec.PKCS8EncodedKeySpec;
 import java.util.Arrays;
+import java.util.List;
 
 /** Decodes the private key of a certificate. */
 final class PrivateKeys {
@@ -17,6 +20,16 @@ final class PrivateKeys {
   private static final byte[] VERSION_0 = {0x02, 1, 0};
 
   private PrivateKeys() {}
+
+  /** Returns whether the servers can verify a signature of this key. */
+  static boolean isSupported(PublicKey key) {
+    if (key instanceof ECPublicKey ec) {
+      return List.of(256, 384).contains(ec.getParams().getCurve().getField().getFieldSize());
+    }
+    return key instanceof EdECPublicKey ed
+        ? ed.getParams().getName().equals("Ed25519")
+        : key.getAlgorithm().equals("RSA");
+  }
 
   /** Throws unless the public key verifies a signature of the result. */
   static PrivateKey decode(byte[] pkcs8, PublicKey publicKey) throws GeneralSecurityException {
