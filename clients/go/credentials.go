@@ -88,12 +88,14 @@ func loadCredentials(config Config) (*credentials, error) {
 		}
 		return file{variable, trim(value)}
 	}
-	c := &credentials{bearerFile: file{"Config.BearerFile", config.BearerFile}}
+	c := &credentials{bearerFile: file{"Config.BearerFile", trim(config.BearerFile)}}
 	if config.TLS == nil {
 		c.ca, c.cert, c.key = fromEnv("LEASEHOLD_CA"), fromEnv("LEASEHOLD_CERT"), fromEnv("LEASEHOLD_KEY")
 	}
 	if config.BearerFile == "" {
 		c.bearerFile = fromEnv("LEASEHOLD_BEARER_FILE")
+	} else if c.bearerFile.path == "" {
+		empty = append(empty, c.bearerFile.setting)
 	}
 	// An empty variable often comes from a template with a missing value. It must not turn TLS or authentication off.
 	if len(empty) > 0 {

@@ -3,6 +3,7 @@
 package leasehold_test
 
 import (
+	"crypto/tls"
 	"fmt"
 	"log/slog"
 	"os"
@@ -26,6 +27,11 @@ func TestFieldsOfTheConfigAreReadLikeTheVariables(t *testing.T) {
 	config.Endpoints, config.Stores = []string{"127.0.0.1:1;127.0.0.1:2"}, []string{" , "}
 	fails(t, errorOf(leasehold.New(config)), "BAD_FIELD", "Config.Endpoints", "comma")
 	fails(t, errorOf(leasehold.NewStore(config)), "BAD_FIELD", "Config.Stores")
+
+	config = leasehold.Config{Endpoints: endpoints(), TLS: &tls.Config{}, BearerFile: write(t, t.TempDir(), "token", "a") + "\r"}
+	connect(t, config)
+	config.BearerFile = "\r"
+	fails(t, errorOf(leasehold.New(config)), "BAD_FIELD", "Config.BearerFile", "empty")
 }
 
 func TestAReloadRefusesAPartlyWrittenCAFileAndKeepsTheOldOne(t *testing.T) {

@@ -98,7 +98,7 @@ function pathOf(key: keyof typeof FILES, config: ClientConfig, env: Environment)
   if (typeof path !== "string") throw badField(key, `of type ${typeof path}`, "the path of a file");
   if (!trim(path))
     throw badField(isGiven ? key : FILES[key], "empty", "the path of a file; set it, or remove the setting");
-  return path;
+  return trim(path);
 }
 
 const describe = (error: unknown) => (error instanceof Error ? error.message : inspect(error));

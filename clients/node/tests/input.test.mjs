@@ -17,6 +17,7 @@ describe("input", { concurrency: 4 }, () => {
     const other = new Client({ env: {}, endpoints, clusterId: `\u00a0${cluster_id}\r` });
     await assert.rejects(other.acquire("a"), { reason: "HELD" });
     await other.close();
+    assert.equal(withDefaults({ env: {}, caFile: " ca.pem\r" }).caFile, "ca.pem");
   });
 
   it("a reload refuses a partly written CA file, and keeps the old one", async (t) => {

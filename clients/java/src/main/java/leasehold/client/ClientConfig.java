@@ -115,12 +115,11 @@ public final class ClientConfig {
   }
 
   private static ClientConfig read(UnaryOperator<String> texts, UnaryOperator<String> paths) {
-    var path = paths.andThen(value -> value == null ? null : Checks.trim(value));
     var config = new ClientConfig();
-    config.ca = path.apply("LEASEHOLD_CA");
-    config.certificate = path.apply("LEASEHOLD_CERT");
-    config.key = path.apply("LEASEHOLD_KEY");
-    config.bearerFile = path.apply("LEASEHOLD_BEARER_FILE");
+    config.ca = paths.apply("LEASEHOLD_CA");
+    config.certificate = paths.apply("LEASEHOLD_CERT");
+    config.key = paths.apply("LEASEHOLD_KEY");
+    config.bearerFile = paths.apply("LEASEHOLD_BEARER_FILE");
     return config
         .endpoints(texts.apply("LEASEHOLD_ENDPOINTS"))
         .stores(texts.apply("LEASEHOLD_STORE"))

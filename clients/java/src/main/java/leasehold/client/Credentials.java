@@ -125,7 +125,9 @@ final class Credentials {
   private static String checkPath(String setting, String path) {
     if (path == null) {
       return "";
-    } else if (Checks.trim(path).isEmpty()) {
+    }
+    path = Checks.trim(path);
+    if (path.isEmpty()) {
       throw Checks.invalid(setting, "empty", "the path of a file; unset it to use none");
     } else if (!Environment.ENCODING.newEncoder().canEncode(path)) {
       String got = "a path that Java cannot open in the encoding " + Environment.ENCODING;

@@ -58,6 +58,7 @@ class ArgumentsTest {
     var config = config().endpoints("\uFEFFa:1, b:2,", "", "c:3\r").clusterId("\u00a0id\r\n");
     assertEquals(List.of("a:1", "b:2", "c:3"), config.endpoints);
     assertEquals("id", config.clusterId);
+    assertInvalid("CA: missing.pem (", () -> new Leasehold(config().ca(Path.of(" missing.pem\r"))));
   }
 
   @Test
