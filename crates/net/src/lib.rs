@@ -20,7 +20,7 @@ pub use dial::connector::{
 pub use dial::names::{describe_slow_lookup, no_response_message};
 pub use dial::rejection::TlsRejection;
 pub use per_process::PerProcess;
-pub use reload::{LoadError, Reloadable, redact_if_secret};
+pub use reload::{LoadError, Reloadable, redact_if_secret, reloaded_files};
 pub use runtime::{Runtime, Tokio};
 pub use stream::ByteStream;
 pub use tls::certificates::{CertificatesInUse, provider as tls_provider};

@@ -3,13 +3,15 @@
 use std::error::Error;
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, Weak, mpsc};
 use std::time::Duration;
 use std::{fs, io, thread};
 
 use leasehold_types::with_causes;
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
+
+use crate::per_process::PerProcess;
 
 /// How often the files are read.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -21,15 +23,32 @@ pub(crate) const HIDDEN_PATH: &str =
 /// Asks the thread to read the files now. The thread drops the sender when it has finished.
 type ReloadRequest = oneshot::Sender<!>;
 
+/// The state of one [`Reloadable`]. Its thread owns it.
+struct Status {
+    first_file: String,
+    /// Why the latest reload failed or was postponed.
+    error: Mutex<Option<String>>,
+}
+
+static STATUSES: PerProcess<Mutex<Vec<Weak<Status>>>> = PerProcess::new();
+
+/// The first file of each [`Reloadable`] in this process, with the error if its latest reload failed
+/// or was postponed. A file is listed once.
+pub fn reloaded_files() -> Vec<(String, Option<String>)> {
+    let all = Vec::from_iter(STATUSES.get().lock().iter().filter_map(Weak::upgrade));
+    let mut files =
+        Vec::from_iter(all.iter().map(|it| (it.first_file.clone(), it.error.lock().clone())));
+    files.sort_by_key(|(file, error)| (file.clone(), error.is_none()));
+    files.dedup_by_key(|(file, _)| file.clone());
+    files
+}
+
 /// A value parsed from files. A background thread polls the files every second. If they changed, it
 /// replaces the value. If the new files are not valid, it logs an error and keeps the old value.
 ///
 /// The thread is dedicated, so that a hung disk cannot block any task.
 pub struct Reloadable<T> {
     newest: watch::Receiver<Arc<T>>,
-    first_file: Arc<str>,
-    /// Why the latest reload failed or was postponed.
-    error: Arc<Mutex<Option<String>>>,
     /// `None` for a value without files.
     requests: Option<mpsc::Sender<ReloadRequest>>,
 }
@@ -90,13 +109,16 @@ impl<T: Send + Sync + 'static> Reloadable<T> {
         let (sender, newest) = watch::channel(Arc::new(make(&files, &contents)?));
         let first_file = files.first().map(|file| file.display().to_string()).unwrap_or_default();
         let (requests, received) = mpsc::channel();
-        let this =
-            Self { first_file: first_file.into(), requests: Some(requests), ..newest.into() };
-        let error = this.error.clone();
+        let status = Arc::new(Status { first_file, error: Mutex::default() });
+        {
+            let mut all = STATUSES.get().lock();
+            all.retain(|status| status.strong_count() > 0);
+            all.push(Arc::downgrade(&status));
+        }
         let follow =
-            move || poll_files(&files, contents, &make, &guard, &sender, &error, &received);
+            move || poll_files(&files, contents, &make, &guard, &sender, &status.error, &received);
         thread::Builder::new().name("changed files".to_owned()).spawn(follow)?;
-        Ok(this)
+        Ok(Self { newest, requests: Some(requests) })
     }
 
     /// The most recent successfully loaded value.
@@ -115,11 +137,6 @@ impl<T: Send + Sync + 'static> Reloadable<T> {
         self.get()
     }
 
-    /// The path of the first file, and the error if the latest reload failed or was postponed.
-    pub fn status(&self) -> (String, Option<String>) {
-        (self.first_file.to_string(), self.error.lock().clone())
-    }
-
     /// Waits for the next value. Cancel safe.
     pub async fn changed(&mut self) {
         if self.newest.changed().await.is_err() {
@@ -131,15 +148,14 @@ impl<T: Send + Sync + 'static> Reloadable<T> {
 /// For a simulator, which has no files and sends the values itself.
 impl<T> From<watch::Receiver<Arc<T>>> for Reloadable<T> {
     fn from(newest: watch::Receiver<Arc<T>>) -> Self {
-        Self { newest, first_file: Arc::default(), error: Arc::default(), requests: None }
+        Self { newest, requests: None }
     }
 }
 
 // Written by hand, because a derived `Clone` would require `T: Clone`.
 impl<T> Clone for Reloadable<T> {
     fn clone(&self) -> Self {
-        let (first_file, error) = (self.first_file.clone(), self.error.clone());
-        Self { newest: self.newest.clone(), first_file, error, requests: self.requests.clone() }
+        Self { newest: self.newest.clone(), requests: self.requests.clone() }
     }
 }
 

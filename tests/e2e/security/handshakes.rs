@@ -13,7 +13,9 @@ use leasehold_host::{
     CallInfo, Port, PortOptions, PortSecurity, Protection, Routes, TlsSection, TlsServer, listen,
 };
 use leasehold_net::{Reloadable, TcpConnector};
-use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+use rcgen::{
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+};
 use tonic::Request;
 use tonic::transport::Endpoint;
 use tonic::{Response, Status};
@@ -35,7 +37,7 @@ impl ClusterService for EchoPrincipal {
 }
 
 /// Writes a key, and a certificate chain. The certificate is a CA if its
-/// name ends with `ca`.
+/// name ends with `ca`. `as-server` and `as-client` have only that usage.
 pub(super) fn write_certificate(
     files: &SecurityFiles,
     name: &str,
@@ -48,6 +50,11 @@ pub(super) fn write_certificate(
         if name.ends_with("ca") {
             params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         }
+        params.extended_key_usages = match name {
+            "as-server" => vec![ExtendedKeyUsagePurpose::ServerAuth],
+            "as-client" => vec![ExtendedKeyUsagePurpose::ClientAuth],
+            _ => Vec::new(),
+        };
         params
     };
     let read = |name: String| std::fs::read_to_string(files.path(&name)).unwrap();

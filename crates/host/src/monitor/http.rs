@@ -142,7 +142,7 @@ impl Monitor {
             certificates().map(|it| ([&*it.file], it.remaining_lifetime_ratio(report.time_ms)));
         let help = "Fraction of each certificate's lifetime that remains";
         scrape.gauges("certificate_remaining_lifetime_ratio", help, ["file"], left);
-        let files = self.files();
+        let files = leasehold_net::reloaded_files();
         let lacks_host = |file: &str| {
             report.certificates.iter().any(|it| it.file == file && !it.missing_name.is_empty())
         };

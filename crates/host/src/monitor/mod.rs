@@ -19,7 +19,7 @@ use leasehold_access::{Permission, Principal, rpcs};
 use leasehold_api::pb::admin::v1 as pb;
 use leasehold_clock::Clock;
 use leasehold_limits::Limit;
-use leasehold_net::{LoadError, Reloadable};
+use leasehold_net::LoadError;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -307,7 +307,9 @@ impl Monitor {
         // Removes duplicates, because two ports can share a certificate file.
         report.certificates.sort_by_key(|it| (it.file.clone(), it.missing_name.is_empty()));
         report.certificates.dedup_by_key(|it| it.file.clone());
-        let invalid = self.files().into_iter().filter_map(|(file, error)| Some((file, error?)));
+        let invalid = leasehold_net::reloaded_files()
+            .into_iter()
+            .filter_map(|(file, error)| Some((file, error?)));
         report.invalid_files = invalid.collect();
         let usage = |(limit, used): (Limit, usize)| pb::LimitUsage {
             name: limit.name.to_owned(),
@@ -317,18 +319,5 @@ impl Monitor {
         let pb::DiagnoseResponse { clock_raw_ns, time_ms, started_ms, .. } = self.clocks();
         let limits = limits.into_iter().map(usage).collect();
         pb::DiagnoseResponse { clock_raw_ns, time_ms, started_ms, limits, ..report }
-    }
-
-    /// The hot-reloaded files, each with its reload error, if any.
-    fn files(&self) -> Vec<(String, Option<String>)> {
-        let ports = self.ports.lock();
-        let mut files: Vec<_> =
-            ports.iter().filter_map(|(port, ..)| Some(port.tls.as_ref()?.file_status())).collect();
-        if let Some(daemon) = self.daemon() {
-            files.extend(daemon.protection().rules.iter().map(Reloadable::status));
-        }
-        files.sort_by_key(|(file, error)| (file.clone(), error.is_none()));
-        files.dedup_by_key(|(file, _)| file.clone());
-        files
     }
 }

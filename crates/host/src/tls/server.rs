@@ -67,11 +67,6 @@ impl TlsServer {
         self.hosts.add(host, &self.config.get().certificates);
     }
 
-    /// See [`Reloadable::status`].
-    pub fn file_status(&self) -> (String, Option<String>) {
-        self.config.status()
-    }
-
     fn for_protocols(
         files: &TlsFiles,
         require_client_certificate: bool,

@@ -80,7 +80,8 @@ mod tests {
         std::fs::write(&file, "old\n").unwrap();
         let bearer = load(file.path().into()).unwrap();
         std::fs::write(&file, " \n").unwrap();
-        while bearer.status().1.is_none() {
+        let name = file.path().display().to_string();
+        while crate::reloaded_files().contains(&(name.clone(), None)) {
             assert_eq!(*bearer.reload().await, "Bearer old");
         }
     }

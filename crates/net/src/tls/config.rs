@@ -21,7 +21,7 @@ use crate::tls::certificates::{CertificatesInUse, provider};
 use crate::tls::dates::{check_ca_replacement, check_chain_replacement};
 use crate::tls::flaw::{CertificateFlaw, explain_handshake};
 use crate::tls::pem::{BadPem, certificates_from_pem, key_from_pem};
-use crate::tls::renewal::{HostsInUse, check_renewal};
+use crate::tls::renewal::{HostsInUse, check_renewal, check_usage};
 
 /// The files for one side of a TLS connection, all in PEM format. End with
 /// `..TlsFiles::default()`, because later versions can add fields.
@@ -84,7 +84,9 @@ pub(crate) struct TlsClient {
 
 impl TlsClient {
     pub(crate) fn load(files: &TlsFiles) -> Result<Self, LoadError> {
-        Self::load_guarded(files, |_| Ok(()))
+        Self::load_guarded(files, |both: [&CertificatesInUse; 2]| {
+            check_usage(both, KeyUsage::client_auth())
+        })
     }
 
     /// For a node's calls to its peers, which trust the same CAs as this node.
