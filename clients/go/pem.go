@@ -31,6 +31,10 @@ func parsePEM(content string) (parsed pemFile, err error) {
 	if len(matches) != strings.Count(content, "-----BEGIN ") || len(matches) != strings.Count(content, "-----END ") {
 		return parsed, errDamagedPEM
 	}
+	// A word processor replaces the dashes of both lines.
+	if strings.Count(content, "END CERTIFICATE") != strings.Count(content, "-----END CERTIFICATE") {
+		return parsed, errDamagedPEM
+	}
 	for _, match := range matches {
 		lines := splitTrimmed(strings.ReplaceAll(match[0], "\r", "\n"), "\n")
 		if err := parsed.add(match[1], strings.Join(lines, "\n")); err != nil {

@@ -32,6 +32,8 @@ function parse(file: string, content: string): { certificates: X509Certificate[]
   const blocks = [...content.matchAll(BLOCK)];
   const count = (marker: string) => content.split(marker).length - 1;
   if (blocks.length !== count("-----BEGIN ") || blocks.length !== count("-----END ")) throw refusal(file, DAMAGED);
+  // A word processor replaces the dashes of both lines.
+  if (count("END CERTIFICATE") !== count("-----END CERTIFICATE")) throw refusal(file, DAMAGED);
 
   const certificates: X509Certificate[] = [];
   const keys: KeyObject[] = [];

@@ -8,6 +8,8 @@ use leasehold_types::trim_input;
 use rustls_pki_types::pem::{self, PemObject};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
+use crate::tls::certificates::provider;
+
 const BEGIN: &str = "-----BEGIN ";
 const END: &str = "-----END ";
 const CERTIFICATE: &str = "CERTIFICATE";
@@ -33,6 +35,12 @@ pub enum BadPem {
     /// There is no block with this label.
     #[error("it has no PEM block {BEGIN}{0}-----")]
     Missing(&'static str),
+    /// The TLS library cannot sign with the key.
+    #[error(
+        "the private key is not supported; use RSA with 2048 bits or more, P-256, P-384 or \
+         Ed25519, as `openssl genpkey` writes them"
+    )]
+    UnsupportedKey,
     /// The file of a key has several.
     #[error("it has several keys; keep one private key, the one of the certificate")]
     SeveralKeys,
@@ -53,7 +61,11 @@ pub fn certificates_from_pem(file: &[u8]) -> Result<Vec<CertificateDer<'static>>
 pub fn key_from_pem(file: &[u8]) -> Result<PrivateKeyDer<'static>, BadPem> {
     let mut keys = read(file)?.1;
     let key = keys.pop().ok_or(BadPem::Missing(KEYS[0]))?;
-    if keys.is_empty() { Ok(key) } else { Err(BadPem::SeveralKeys) }
+    if !keys.is_empty() {
+        return Err(BadPem::SeveralKeys);
+    }
+    let signer = provider().key_provider.load_private_key(key.clone_key());
+    signer.map(|_| key).map_err(|_| BadPem::UnsupportedKey)
 }
 
 fn read(
@@ -64,7 +76,9 @@ fn read(
     }
     // Only comments can have other bytes than ASCII.
     let text = String::from_utf8_lossy(file);
-    if text.matches(BEGIN).count() != text.matches(END).count() {
+    let count = |marker: &str| text.matches(marker).count();
+    // A word processor replaces the dashes of both lines.
+    if count(BEGIN) != count(END) || count("END CERTIFICATE") != count("-----END CERTIFICATE") {
         return Err(BadPem::Damaged);
     }
     let (mut certificates, mut keys) = (Vec::new(), Vec::new());

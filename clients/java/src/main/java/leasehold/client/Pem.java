@@ -37,7 +37,9 @@ final class Pem {
           "PEM in UTF-8; save it as UTF-8, or convert DER and PKCS#12 with openssl");
     }
     String[] parts = text.split(BEGIN, -1);
-    if (parts.length != text.split("-----END ", -1).length) {
+    // A word processor replaces the dashes of both lines.
+    boolean lacksDashes = text.replace("-----END ", "").contains("END CERTIFICATE");
+    if (lacksDashes || parts.length != text.split("-----END ", -1).length) {
       throw damaged();
     }
     for (int i = 1; i < parts.length; i++) {
