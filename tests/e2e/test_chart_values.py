@@ -104,6 +104,11 @@ def test_the_default_values_are_refused_with_both_choices() -> None:
     assert_refused(attempt(HELM, "template", "leasehold", CHART), "--set secure=true", "--set plainText=true")
 
 
+@pytest.mark.parametrize("prefixes", ["{jobs/,}", "{}", "{jobs/, search/}", "{jobs/*}"])
+def test_a_mistyped_prefix_of_an_application_is_refused(prefixes: str) -> None:
+    assert_refused(template("secure=true", f"--set=applications.reports={prefixes}"), "applications.reports")
+
+
 def test_a_refused_upgrade_says_how_to_keep_the_earlier_values() -> None:
     assert_refused(template("image.tag=next", "--is-upgrade"), "--reset-then-reuse-values", "plainText=true")
 

@@ -83,6 +83,12 @@ monitoring: {enabled: bool, rules: string, labels: map}
   {{- else if ne $v.accessSecret (print $name "-rules") }}
     {{- include "leasehold.fail" (list "applications.%v has no effect, because accessSecret replaces the chart's rules. Move the rule to your file, or remove accessSecret." $application) }}
   {{- end }}
+  {{- /* An empty prefix would give the application every resource. The servers refuse the other forms. */}}
+  {{- range $prefixes }}
+    {{- if or (kindIs "invalid" .) (regexMatch `^$|[*]|/[,;]|[,;] |^["']|(^|/)\s|\s(/|$)` (toString .)) }}
+      {{- include "leasehold.fail" (list "applications.%v has the prefix %v. Write prefixes such as {jobs/,billing/}, without spaces, stars or a final comma." $application (toJson .)) }}
+    {{- end }}
+  {{- end }}
 {{- end }}
 {{- if not (regexMatch "^[a-z][-a-z0-9]{0,41}$" $name) }}
   {{- include "leasehold.fail" (list "The names of this release would begin with %v, but this may have at most 42 characters and no dot, and must begin with a letter. Choose another name for the release." $name) }}
