@@ -98,11 +98,13 @@ async fn a_backup_overwrites_only_a_backup_of_the_same_kind_and_only_when_comple
     };
     fs::write(directory.join("config"), "{}").unwrap();
     for subcommand in ["cluster", "data"] {
-        for replaces in [false, true] {
+        let mut inode = None;
+        for _ in 0..2 {
             let output = backup(subcommand, subcommand).output().unwrap();
-            let says_so = String::from_utf8_lossy(&output.stderr).contains("replaced");
-            assert!(output.status.success() && says_so == replaces, "{output:?}");
-            assert_eq!(fs::metadata(directory.join(subcommand)).unwrap().mode() & 0o777, 0o600);
+            assert!(output.status.success() && output.stderr.is_empty(), "{output:?}");
+            let file = fs::metadata(directory.join(subcommand)).unwrap();
+            assert_eq!(file.mode() & 0o777, 0o600);
+            assert_ne!(inode.replace(file.ino()), Some(file.ino()), "the file is replaced");
         }
     }
     let before = files(directory);

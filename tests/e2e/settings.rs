@@ -2,6 +2,8 @@
 
 use std::process::{Command, Output};
 
+use leasehold_testkit::free_address;
+
 use crate::harness::{binary, text};
 use crate::security::SecurityFiles;
 
@@ -73,6 +75,7 @@ fn a_path_or_prefix_that_nobody_has_meant_is_refused() {
         ("data_dir = 'my data/x~'", None),
         ("\u{FEFF}data_dir = 'x'\r\n", None),
         ("data_dir = 'x'\nmonitored_prefixes = ['jobs/ ']", Some("no space")),
+        ("data_dir = 'x'\nmonitored_prefixes = ['jobs/*']", Some("without a `*`")),
     ] {
         std::fs::write(&store, line).unwrap();
         let mut command = Command::new(binary());
@@ -80,6 +83,8 @@ fn a_path_or_prefix_that_nobody_has_meant_is_refused() {
         assert_outcome(&command.output().unwrap(), refusal, line);
     }
     assert_outcome(&check(&files, "server", "DATA_DIR=~/x"), Some("data_dir"), "a node");
+    let everywhere = check(&files, "server", "ADVERTISE_CLIENT_ADDRESS=0.0.0.0:1");
+    assert_outcome(&everywhere, Some("can dial"), "0.0.0.0");
     for line in ["certs ~/x", "certs y --copy server=~/x", "dev --data-dir=~/x true"] {
         let mut command = Command::new(binary());
         let output = command.args(line.split(' ')).current_dir(files.path("")).output().unwrap();
@@ -104,4 +109,16 @@ fn the_daemons_accept_all_variables_of_dev_and_lock() {
     let output = command.args(["sh", "-c", script]).arg(binary()).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     assert_eq!(text(&output).matches("data_dir = \"d\"").count(), 2, "{output:?}");
+}
+
+#[test]
+fn a_flag_overrides_an_empty_variable() {
+    let files = SecurityFiles::new();
+    for (flags, code) in [(&[][..], 2), (&["--ca", "certs/ca.pem"], 69)] {
+        let mut command = Command::new(binary());
+        command.args(["get", "r", "--timeout=1ms", "--endpoints", &free_address().to_string()]);
+        command.args(flags).env("LEASEHOLD_CA", "").current_dir(files.path(""));
+        let output = command.output().unwrap();
+        assert_eq!(output.status.code(), Some(code), "{output:?}");
+    }
 }

@@ -19,4 +19,4 @@ pub use certificate::CertificateFields;
 pub use permission::{Permission, Scope};
 pub use principal::{BadCertificate, Pattern, Principal};
 pub use proof::{Grant, ProofKey};
-pub use rules::{BadRules, BearerHash, Rule, Rules, check_no_stray_space};
+pub use rules::{BadRules, BearerHash, Rule, Rules, check_typed_prefix};

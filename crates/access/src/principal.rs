@@ -122,11 +122,13 @@ impl Pattern {
             let name = text.split_once(':').unwrap_or_default().1;
             let is_list = |part: &str| check_source(part.trim_start()).is_ok();
             let bad = |allowed| Err(BadField::new("principal", format!("{text:?}"), allowed));
-            if name.strip_suffix('*').unwrap_or(name).contains('*') {
+            // The name of a wildcard certificate begins with `*.`, and is matched literally.
+            let inner = name.strip_prefix("*.").unwrap_or(name);
+            if inner.strip_suffix('*').unwrap_or(inner).contains('*') {
                 return bad("at most one `*`, at the end");
             } else if name.trim() != name {
                 return bad("a name without spaces around it");
-            } else if name.split([',', ' ']).skip(1).any(is_list) {
+            } else if name.split([',', ';', ' ']).skip(1).any(is_list) {
                 return bad("one principal; put each into quotes of its own");
             }
         }
@@ -223,7 +225,9 @@ mod tests {
         for bad in ["", "w7", "spiffe://corp/w7", "uri:", "user:w7"] {
             assert!(Principal::new(bad).is_err() && Pattern::new(bad).is_err(), "{bad}");
         }
-        assert!(Pattern::new("dns:*.corp").is_err());
+        let wildcard = Pattern::new("dns:*.lease.corp").expect("a pattern");
+        let matches = |name| wildcard.matches(&Principal::new(name).expect("a name"));
+        assert!(matches("dns:*.lease.corp") && !matches("dns:a.lease.corp"));
         assert!(Pattern::new("dns:**").is_err());
     }
 

@@ -113,7 +113,7 @@ impl Rules {
                 BadField::new("sha256", format!("{} characters", sha256.len()), allowed)
                     .inside(&format!("bearer {name:?}"))
             });
-            check_no_stray_space("bearer.name", &name)?;
+            Pattern::new(&format!("bearer:{name}"))?;
             Ok::<_, BadField>((BearerHash(hash?), Principal::new(&format!("bearer:{name}"))?))
         });
         let (rules, bearers) =
@@ -177,26 +177,22 @@ fn check_one_owner(bearers: &[(BearerHash, Principal)]) -> Result<(), BadField> 
 /// Validates a rule's resource pattern: empty (all resources), a name, or a prefix that ends in
 /// `/`.
 fn check_resources(text: &str) -> Result<(), BadField> {
-    let bad = |allowed| Err(BadField::new("resources", format!("{text:?}"), allowed));
-    if text.contains('*') {
-        bad("\"billing/\" for everything below it, without a `*`")
-    } else if text.contains("/,") {
-        bad("one name or prefix; put each into quotes of its own")
-    } else {
-        check_no_stray_space("resources", text)?;
-        if text.is_empty() { Ok(()) } else { ResourceName::new(text).map(drop) }
-    }
+    check_typed_prefix("resources", text)?;
+    if text.is_empty() { Ok(()) } else { ResourceName::new(text).map(drop) }
 }
 
-/// Refuses a prefix in a config if a space begins or ends one of its parts. Such a prefix is valid,
-/// but it would not match the names that its author meant.
-pub fn check_no_stray_space(field: &'static str, text: &str) -> Result<(), BadField> {
-    match text.split('/').all(|part| part.trim() == part) {
-        true => Ok(()),
-        false => {
-            Err(BadField::new(field, format!("{text:?}"), "no space at an end or next to a `/`"))
-        }
-    }
+/// Refuses a name or prefix in a config that is valid, but would not match what its author meant.
+pub fn check_typed_prefix(field: &'static str, text: &str) -> Result<(), BadField> {
+    let allowed = if text.contains('*') {
+        "\"billing/\" for everything below it, without a `*`"
+    } else if ["/,", "/;", ", ", "; "].iter().any(|separator| text.contains(separator)) {
+        "one name or prefix; put each into quotes of its own"
+    } else if text.starts_with(['"', '\'']) || text.split('/').any(|part| part.trim() != part) {
+        "no further quotes, and no space at an end or next to a `/`"
+    } else {
+        return Ok(());
+    };
+    Err(BadField::new(field, format!("{text:?}"), allowed))
 }
 
 #[cfg(test)]
@@ -326,6 +322,8 @@ mod tests {
             ("cn:operator", " cn:operator", "with its source"),
             ("cn:operator", "cn:operator\u{A0}", "U+00A0"),
             ("cn:operator", "cn:operator, cn:backup", "one principal"),
+            ("cn:operator", "cn:operator;cn:backup", "one principal"),
+            ("reports", "reports, search", "one name or prefix"),
             ("billing/*", "*/billing", "at the end"),
             ("\"billing/\"", "\"billing/ \"", "no space"),
             ("\"billing/\"", "\" billing/\"", "no space"),
@@ -333,14 +331,13 @@ mod tests {
             ("\"billing/\"", "\"billing/, search/\"", "one name or prefix"),
             ("\"billing/\"", "\"billing/*/daily\"", "without a `*`"),
             ("[\"\"]", "[\" \"]", "no space"),
-            ("\"ci\"", "\"ci \"", "no space"),
+            ("\"ci\"", "\"ci \"", "without spaces"),
             ("0a09", "0a08", "bearer:other and bearer:ci"),
         ] {
             let error = Rules::read(FILE.replace(clean, typed).as_bytes()).expect_err(typed);
             assert!(error.to_string().contains(cause), "{typed}: {error}");
         }
-        let spaces =
-            FILE.replace("cn:operator", "cn:Doe, Jo").replace("reports", "my reports, old");
+        let spaces = FILE.replace("cn:operator", "cn:Doe, Jo").replace("reports", "my reports");
         assert!(Rules::read(spaces.as_bytes()).is_ok());
     }
 

@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
-use leasehold_client::internal::{file_setting, split_endpoints};
+use leasehold_client::internal::split_endpoints;
 pub(crate) use leasehold_clock::parse_duration as duration;
 use leasehold_types::trim_input;
 
@@ -76,13 +76,13 @@ pub(crate) struct Tls {
     /// The CA of the servers' certificates; with it, all connections use TLS
     #[arg(long, global = true, env = "LEASEHOLD_CA", value_name = "FILE")]
     #[arg(hide_env_values = true, allow_hyphen_values = true)]
-    #[arg(value_parser = file("LEASEHOLD_CA"))]
+    #[arg(value_parser = trimmed_path())]
     pub(crate) ca: Option<PathBuf>,
 
     /// Client certificate, for mutual TLS
     #[arg(long, global = true, env = "LEASEHOLD_CERT", value_name = "FILE")]
     #[arg(hide_env_values = true, allow_hyphen_values = true)]
-    #[arg(value_parser = file("LEASEHOLD_CERT"))]
+    #[arg(value_parser = trimmed_path())]
     pub(crate) cert: Option<PathBuf>,
 
     /// The private key of --cert
@@ -90,13 +90,13 @@ pub(crate) struct Tls {
     #[arg(id = "private_key", long = "key")]
     #[arg(global = true, env = "LEASEHOLD_KEY", value_name = "FILE")]
     #[arg(hide_env_values = true, allow_hyphen_values = true)]
-    #[arg(value_parser = file("LEASEHOLD_KEY"))]
+    #[arg(value_parser = trimmed_path())]
     pub(crate) key: Option<PathBuf>,
 
     /// File with a bearer token that authenticates this client
     #[arg(long, global = true, env = "LEASEHOLD_BEARER_FILE", value_name = "FILE")]
     #[arg(hide_env_values = true, allow_hyphen_values = true)]
-    #[arg(value_parser = file("LEASEHOLD_BEARER_FILE"))]
+    #[arg(value_parser = trimmed_path())]
     pub(crate) bearer_file: Option<PathBuf>,
 }
 
@@ -110,8 +110,10 @@ fn timeout(text: &str) -> Result<Duration, String> {
         .ok_or_else(|| "must be between 1ms and 1h".to_owned())
 }
 
-fn file(variable: &'static str) -> impl TypedValueParser<Value = PathBuf> {
-    OsStringValueParser::new().try_map(move |value| file_setting(variable, &value))
+/// Accepts an empty path, because clap also parses a variable that a flag overrides.
+fn trimmed_path() -> impl TypedValueParser<Value = PathBuf> {
+    OsStringValueParser::new()
+        .map(|value| value.to_str().map_or(PathBuf::from(&value), |text| trim_input(text).into()))
 }
 
 fn trimmed(text: &str) -> Result<String, !> {

@@ -6,6 +6,7 @@
 use std::sync::{Arc, OnceLock};
 
 use leasehold_admin::{Admin, Inspector};
+use leasehold_client::internal::file_setting;
 use leasehold_client::{Client, ClientConfig, StoreClient};
 use leasehold_net::{Connector, TcpConnector, TlsConnector, TlsFiles};
 use leasehold_types::with_causes;
@@ -27,6 +28,14 @@ pub(crate) fn connector() -> Arc<dyn Connector> {
 /// If the options contradict each other, or a file cannot be used.
 pub(crate) fn use_tls(tls: &Tls) -> Result<(), Failure> {
     let Tls { ca, cert, key, bearer_file } = tls.clone();
+    for (name, file) in [
+        ("--ca or LEASEHOLD_CA", &ca),
+        ("--cert or LEASEHOLD_CERT", &cert),
+        ("--key or LEASEHOLD_KEY", &key),
+        ("--bearer-file or LEASEHOLD_BEARER_FILE", &bearer_file),
+    ] {
+        file.as_ref().map(|path| file_setting(name, path.as_os_str())).transpose()?;
+    }
     if ca.is_none() {
         let without = [(&cert, "--cert"), (&key, "--key"), (&bearer_file, "--bearer-file")];
         return match without.into_iter().find(|(file, _)| file.is_some()) {

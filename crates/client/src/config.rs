@@ -123,11 +123,14 @@ fn connector_from_env() -> Result<Arc<dyn Connector>, BadField> {
 /// The path in a setting for a CA, a certificate, a key or a bearer token.
 ///
 /// # Errors
-/// [`BadField`] if it is empty. A template has then lost the value, and the client must not fall
+/// [`BadField`] if it is in quotes or empty. A template has then lost the value, and the client must not fall
 /// back to plain text or to no identity.
 pub fn file_setting(name: &'static str, value: &OsStr) -> Result<PathBuf, BadField> {
     match value.to_str().map(trim_input) {
         Some("") => Err(BadField::new(name, "an empty value", "the path of a file, or unset it")),
+        Some(text) if text.starts_with(['"', '\'']) => {
+            Err(BadField::new(name, "a value in quotes", "the path of a file, without quotes"))
+        }
         trimmed => Ok(trimmed.map_or(value.into(), Into::into)),
     }
 }

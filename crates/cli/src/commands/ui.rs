@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use leasehold_host::TlsServer;
 use leasehold_net::{TlsConnector, TlsFiles};
 use leasehold_types::with_causes;
+use leasehold_types::{Address, trim_input};
 
 use crate::common::{Common, Tls};
 use crate::exit::{Exit, Failure};
@@ -33,7 +34,7 @@ pub(crate) struct UiArgs {
     #[arg(long, default_value = "127.0.0.1:0", value_name = "IP:PORT")]
     listen: SocketAddr,
     /// A host name that browsers use for the web UI, besides IP addresses and localhost
-    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = host_name)]
     host: Vec<String>,
     /// Ask for no key: everybody who reaches the port can do what the cluster allows an anonymous
     /// client, which is everything if it has no access file
@@ -45,6 +46,14 @@ pub(crate) struct UiArgs {
     /// The private key of --ui-cert
     #[arg(long, value_name = "FILE", requires = "ui_cert")]
     ui_key: Option<PathBuf>,
+}
+
+fn host_name(text: &str) -> Result<String, &'static str> {
+    let name = trim_input(text);
+    match Address::new("host", &format!("{name}:1")) {
+        Ok(_) => Ok(name.to_owned()),
+        Err(_) => Err("write only the name, without a scheme or a port"),
+    }
 }
 
 pub(crate) async fn run(common: &Common, args: &UiArgs) -> Result<Exit, Failure> {

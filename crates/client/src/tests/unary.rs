@@ -172,10 +172,10 @@ fn client_config_errors_identify_the_invalid_field() {
         endpoints: vec!["a:1".into(), endpoint.into()],
         ..ClientConfig::default()
     };
-    for good in ["b:1", "http://b:1/", "[::1]:1", "10.0.0.1:65535", "node-1.example.com:1"] {
+    for good in ["", "b:1", "http://b:1/", "[::1]:1", "10.0.0.1:65535", "node-1.example.com:1"] {
         assert!(Client::new(of(good)).is_ok(), "{good}");
     }
-    for bad in ["", "b", "b:", ":1", "b:0", "b:65536", "https://b:1", "::1:1", "b c:1", "b/x:1"] {
+    for bad in ["b", "b:", ":1", "b:0", "b:65536", "https://b:1", "::1:1", "b c:1", "b/x:1"] {
         assert_eq!(field(of(bad)), "endpoints[1]", "{bad}");
     }
     assert_eq!(field(ClientConfig::default()), "endpoints");

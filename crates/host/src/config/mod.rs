@@ -161,6 +161,10 @@ pub fn advertised_address(
     listen: SocketAddr,
 ) -> Result<Address, BadField> {
     match configured {
+        Some(address) if address.parse().is_ok_and(|it: SocketAddr| it.ip().is_unspecified()) => {
+            let allowed = "an address that other machines can dial, or no value for the host name";
+            Err(BadField::new(field, format!("{address:?}"), allowed))
+        }
         Some(address) => Address::new(field, address),
         None if listen.ip().is_unspecified() => {
             Address::new(field, &format!("{}:{}", host_name(), listen.port()))

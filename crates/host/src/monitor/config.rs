@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::net::SocketAddr;
 
-use leasehold_access::check_no_stray_space;
+use leasehold_access::check_typed_prefix;
 use leasehold_net::TlsFiles;
 use leasehold_types::{BadField, RESOURCE_NAME_BYTES_MAX, check_text};
 use serde::{Deserialize, Serialize};
@@ -65,7 +65,7 @@ impl MetricsSection {
         for prefix in &prefixes {
             let allowed = "1 to 256 bytes without control characters, and not \"other\"";
             check_text("monitored_prefixes", prefix, 1..=RESOURCE_NAME_BYTES_MAX, allowed)?;
-            check_no_stray_space("monitored_prefixes", prefix)?;
+            check_typed_prefix("monitored_prefixes", prefix)?;
             if prefix == OTHER {
                 return Err(BadField::new("monitored_prefixes", format!("{prefix:?}"), allowed));
             }
