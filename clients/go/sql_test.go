@@ -149,15 +149,23 @@ func TestAPruneListsTheFirstAllowedPrefixAndOtherwiseWarns(t *testing.T) {
 	client := connect(t, leasehold.Config{Endpoints: []string{node}, TLS: secure, Logger: loggingTo(log)})
 	lease := acquire(t, client, "a/b/c", leasehold.Options{})
 
-	allowed := &fakeDatabase{prefixes: `["a/", "a/b/", "a/b/c/"]`}
-	must(t, lease.Fence(t.Context(), allowed.begin(t)))
+	// On a busy machine, a listing can miss its deadline. The library then skips the prune.
+	var allowed, denied *fakeDatabase
+	waitFor(t, "a prune", func() bool {
+		allowed = &fakeDatabase{prefixes: `["a/", "a/b/", "a/b/c/"]`}
+		must(t, lease.Fence(t.Context(), allowed.begin(t)))
+		return len(allowed.texts) > 1
+	})
 	if want := []string{"a/b/", fmt.Sprintf(`{"a/b/c":%d}`, lease.Token())}; !slices.Equal(allowed.texts[1], want) {
 		t.Errorf("the prune has got %q, want %q", allowed.texts[1], want)
 	}
 
-	denied := &fakeDatabase{prefixes: `["a/", "a/x/"]`}
-	must(t, lease.Fence(t.Context(), denied.begin(t)))
-	if len(denied.texts) != 1 || !log.contains("were not pruned: the client needs the permission `inspect`") {
+	waitFor(t, "a warning about the permission", func() bool {
+		denied = &fakeDatabase{prefixes: `["a/", "a/x/"]`}
+		must(t, lease.Fence(t.Context(), denied.begin(t)))
+		return log.contains("were not pruned: the client needs the permission `inspect`")
+	})
+	if len(denied.texts) != 1 {
 		t.Errorf("statements: %q, log: %s", denied.texts, &log.text)
 	}
 }
