@@ -204,7 +204,8 @@ fn a_web_ui_for_other_machines_or_without_a_key_refuses_credentials_of_its_own()
         "--no-key --cert ann.pem --key ann.key",
         "--no-key --bearer-file token",
     ] {
-        let line = format!("ui --endpoints node:1 --ca ca.pem {options}");
+        // With the missing files, a web UI that lacks the check fails too, and does not run for ever.
+        let line = format!("ui --endpoints node:1 --ca ca.pem --ui-cert no --ui-key no {options}");
         let mut command = Command::new(binary());
         let output =
             command.args(line.split(' ')).current_dir(files.path("certs")).output().unwrap();
