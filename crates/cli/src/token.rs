@@ -1,11 +1,11 @@
 //! Parses the fencing tokens in `--token` and LEASEHOLD_TOKEN.
 
-use leasehold_types::{FencingToken, trim_input};
+use leasehold_client::internal::token_from_text;
+use leasehold_types::FencingToken;
 
 /// The error does not quote the text, because users mistake the option for the bearer token.
 pub(crate) fn parse_token(text: &str) -> Result<FencingToken, String> {
-    let digits = Some(trim_input(text)).filter(|it| it.bytes().all(|byte| byte.is_ascii_digit()));
-    digits.and_then(|digits| FencingToken::new(digits.parse().ok()?)).ok_or_else(|| {
+    token_from_text(text).ok_or_else(|| {
         format!("must be decimal digits, from 1 to {}, as `acquire` prints them", u64::MAX)
     })
 }

@@ -123,8 +123,8 @@ fn connector_from_env() -> Result<Arc<dyn Connector>, BadField> {
 /// The path in a setting for a CA, a certificate, a key or a bearer token.
 ///
 /// # Errors
-/// [`BadField`] if it is in quotes or empty. A template has then lost the value, and the client must not fall
-/// back to plain text or to no identity.
+/// [`BadField`] if it is in quotes, or empty. An empty value often comes from a template, and must
+/// not make the client fall back to plain text or to no identity.
 pub fn file_setting(name: &'static str, value: &OsStr) -> Result<PathBuf, BadField> {
     match value.to_str().map(trim_input) {
         Some("") => Err(BadField::new(name, "an empty value", "the path of a file, or unset it")),

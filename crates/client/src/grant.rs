@@ -2,7 +2,9 @@
 
 use std::ffi::OsString;
 
-use leasehold_types::{BadField, FencingToken, GrantProof, LeaseKind, resource_of_slot};
+use leasehold_types::{
+    BadField, FencingToken, GrantProof, LeaseKind, resource_of_slot, trim_input,
+};
 
 use crate::config::{env_var, required_env_var};
 
@@ -38,7 +40,8 @@ impl Grant {
     /// acquire`.
     ///
     /// # Errors
-    /// [`BadField`] if either variable is unset, or the name, the token or `LEASEHOLD_PROOF` is malformed.
+    /// [`BadField`] if either variable is unset, or the name, the token or `LEASEHOLD_PROOF` is
+    /// malformed.
     pub fn from_env() -> Result<Self, BadField> {
         let remedy = "a value; run this program under `leasehold lock`";
         let resource = name_var("LEASEHOLD_RESOURCE")?;
@@ -52,12 +55,7 @@ impl Grant {
         let fenced_as = name_var("LEASEHOLD_FENCED_AS")?.filter(is_own);
         let kind = fenced_as.as_ref().and(env_var("LEASEHOLD_KIND"));
         Ok(Self {
-            token: text
-                .parse()
-                .ok()
-                .filter(|_| !text.starts_with('+'))
-                .and_then(FencingToken::new)
-                .ok_or_else(bad)?,
+            token: token_from_text(&text).ok_or_else(bad)?,
             fenced_as: fenced_as.unwrap_or(resource),
             cluster_id: env_var("LEASEHOLD_CLUSTER_ID").unwrap_or_default(),
             proof: env_var("LEASEHOLD_PROOF").map(|hex| hex.parse()).transpose()?,
@@ -85,6 +83,13 @@ impl Grant {
         let enclosing = std::env::var("LEASEHOLD_ENCLOSING").unwrap_or_default();
         std::iter::once(innermost.clone()).chain(enclosing.rsplit('\t').filter_map(parse)).collect()
     }
+}
+
+/// A fencing token as a person or a script writes it: decimal digits, without a sign.
+pub fn token_from_text(text: &str) -> Option<FencingToken> {
+    let digits =
+        Some(trim_input(text)).filter(|it| it.bytes().all(|byte| byte.is_ascii_digit()))?;
+    FencingToken::new(digits.parse().ok()?)
 }
 
 /// A variable with the name of a resource, byte for byte. `None` if it is empty.

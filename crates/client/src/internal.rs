@@ -10,6 +10,7 @@ use leasehold_types::{Address, ClusterId, Fault, FencingToken};
 pub use crate::config::{file_setting, parse_endpoints, split_endpoints};
 use crate::error::{Error, Loss};
 pub use crate::error::{outcome_unknown, unreadable};
+pub use crate::grant::token_from_text;
 pub use crate::lease::acquire::TTL_DEFAULT;
 pub use crate::lease::claim::WorkReport;
 use crate::lease::client::Client;
