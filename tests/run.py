@@ -223,8 +223,7 @@ def timed_suites(seed):
         conformance("go", "target/go-driver", GO_DRIVER, "go"),
         conformance("python", f"{drivers}/blocking.py", WHEEL),
         conformance("asyncio", f"{drivers}/asynchronous.py", WHEEL),
-        # A JVM needs a second of CPU time to start, and more for its first TLS handshakes.
-        conformance("java", java, JARS, "java", "--without-shards --jobs 8"),
+        conformance("java", java, JARS, "java", "--without-shards"),
         conformance("node", node, NPM_PACKAGE, "node", "--without-shards"),
         Suite(
             "generated-sequences",

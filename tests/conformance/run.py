@@ -3,7 +3,7 @@
 
 tests/conformance/run.py -- target/debug/examples/conformance-driver
 tests/conformance/run.py --only 3,7 -- python3 my_driver.py
-tests/conformance/run.py --seeds 100..120 --jobs 8 -- python3 my_driver.py
+tests/conformance/run.py --seeds 100..120 --jobs 4 -- python3 my_driver.py
 """
 
 import argparse
@@ -38,9 +38,8 @@ from testkit import Failure
 MEMORY = Path("/dev/shm")
 # The generated sequences that run with the scenarios.
 SEEDS = range(1, 4)
-
-# Only two clusters start at a time, to leave CPU time for the running scenarios.
-_starts = threading.Semaphore(2)
+# This many scenarios keep two cores busy. More would not finish sooner, and a driver that waits for the CPU loses its leases.
+JOBS = 8
 
 
 def failures_of(step):
@@ -72,9 +71,8 @@ def run_and_check(scenario, testbed, figures):
 def run(scenario, directory, options, places):
     """Runs and reports one scenario. Returns its figures, or None if it has failed."""
     with places, ExitStack() as stack:
-        with _starts:
-            home = directory / str(scenario.number).replace(" ", "-")
-            testbed = Testbed(stack, home, options.leasehold, options.driver, options.has_shards, options.rows, **scenario.cluster)
+        home = directory / str(scenario.number).replace(" ", "-")
+        testbed = Testbed(stack, home, options.leasehold, options.driver, options.has_shards, options.rows, **scenario.cluster)
         began, figures = time.monotonic(), Counter()
         problems = run_and_check(scenario, testbed, figures)
     name = scenario.run.__name__.replace("_", " ")
@@ -109,7 +107,7 @@ def parse_options():
     )
     parser.add_argument("--rows", default="", metavar="REGEX", help="in scenario 87, run only the rows of inputs.py with such a name")
     parser.add_argument("--without-shards", dest="has_shards", action="store_false", help="for a library that has no shards")
-    parser.add_argument("--jobs", type=int, default=len(SCENARIOS) + len(SEEDS), metavar="N", help="run only this many scenarios at a time")
+    parser.add_argument("--jobs", type=int, default=JOBS, metavar="N", help=f"run this many scenarios at a time; by default {JOBS}")
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the figures to this file")
     options = parser.parse_args()
     if not (options.only or options.seeds):
