@@ -32,7 +32,9 @@ LINES_AFTER_FAILURE = 80
 # With an example, cargo enables the features of `cargo test --workspace`, and reuses its libraries.
 RUST_DRIVER = "cargo build --locked --workspace --example conformance-driver"
 BUILDS = {"debug": RUST_DRIVER, "release": f"cargo build --locked --release --package=leasehold {TOOLS}"}
-GO_DRIVER = "cd clients/go && CGO_ENABLED=1 CC=gcc GOFLAGS=-race go build -o ../../target/go-driver ./internal/driver"
+# The race detector leaves out the arithmetic of TLS, because with it a reconnect takes seconds on a busy machine.
+GO_RACE = "-race -gcflags=crypto/internal/...=-race=false"
+GO_DRIVER = f"cd clients/go && CGO_ENABLED=1 CC=gcc go build {GO_RACE} -o ../../target/go-driver ./internal/driver"
 # The race detector's own memory would hide that of the library.
 PLAIN_GO_DRIVER = "cd clients/go && go build -o ../../target/plain-go-driver ./internal/driver"
 PYTHON_DRIVERS = "target/python-client/bin/python clients/python/tests/drivers"

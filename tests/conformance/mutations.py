@@ -17,8 +17,9 @@ from planting import Bug, main
 
 HERE = Path(__file__).resolve().parent
 LIBRARY = HERE.parents[1] / "clients" / "go"
-# With the race detector, the builds share the compiled standard library with clients/go/test.
-GO = {"CC": "gcc"} | os.environ | {"CGO_ENABLED": "1", "GOFLAGS": "-race", "GOPROXY": "off", "GOTOOLCHAIN": "local"}
+# The flags of tests/run.py, whose build has filled the cache.
+RACE = "-race -gcflags=crypto/internal/...=-race=false"
+GO = {"CC": "gcc"} | os.environ | {"CGO_ENABLED": "1", "GOFLAGS": RACE, "GOPROXY": "off", "GOTOOLCHAIN": "local"}
 # Used instead of a rule number for the rules of docs/shards.md.
 SHARDS = "S"
 
