@@ -55,7 +55,7 @@ def failures_of(step):
 
 
 def run_and_check(scenario, testbed, figures):
-    """Runs the scenario and then the oracles, and adds to the figures. Returns the failure messages."""
+    """Runs the scenario and then the oracles, and adds to the figures. Returns the failure messages, after the logs that led to them."""
     problems = failures_of(lambda: figures.update(scenario.run(testbed) or {"scenarios": 1})) + failures_of(testbed.rival.verify)
     for group in testbed.groups:
         problems += failures_of(group.verify)
@@ -63,13 +63,13 @@ def run_and_check(scenario, testbed, figures):
         has_oracle = testbed.rival.attempts or testbed.groups or figures["input_rows"]
         problems = failures_of(testbed.end_drivers) if has_oracle else ["the rival has never tried to take a lease"]
     if problems:
-        processes = [it.process for it in testbed.drivers + testbed.cluster.nodes]
-        problems += [f"{process.name}:{process.last_lines(8)}" for process in processes if process.output()]
+        processes = [it.process for it in testbed.cluster.nodes + testbed.drivers]
+        return [f"{process.name}:{process.last_lines(8)}" for process in processes if process.output()] + problems
     return problems
 
 
-def run(scenario, directory, options, places):
-    """Runs and reports one scenario. Returns its figures, or None if it has failed."""
+def run(scenario, directory, options, places, reports):
+    """Runs one scenario, and returns its figures. If it fails, adds to `reports` and returns None."""
     with places, ExitStack() as stack:
         home = directory / str(scenario.number).replace(" ", "-")
         testbed = Testbed(stack, home, options.leasehold, options.driver, options.has_shards, options.rows, **scenario.cluster)
@@ -77,8 +77,11 @@ def run(scenario, directory, options, places):
         problems = run_and_check(scenario, testbed, figures)
     name = scenario.run.__name__.replace("_", " ")
     line = f"{scenario.number:2} {'FAILED' if problems else 'passed'} {time.monotonic() - began:3.0f} s  {name}"
-    print("\n".join([line, *problems]).replace("\n", "\n     ") + "\n", end="", flush=True)
-    return None if problems else figures + Counter(leases=len(testbed.leases), rival_attempts=testbed.rival.attempts)
+    print(line + "\n", end="", flush=True)
+    if problems:
+        reports.append("\n".join([line, *problems]).replace("\n", "\n     "))
+        return None
+    return figures + Counter(leases=len(testbed.leases), rival_attempts=testbed.rival.attempts)
 
 
 def parse_options():
@@ -127,12 +130,15 @@ def main():
     # The sequences start last, because the first scenarios need much CPU time for their TLS handshakes.
     chosen = [sequence(seed) for seed in options.seeds] + [it for it in options.only if it not in skipped]
     groups = [[it for it in chosen if not it.runs_alone], *([it] for it in chosen if it.runs_alone)]
-    results, places = {}, threading.Semaphore(max(options.jobs, 1))
+    results, reports, places = {}, [], threading.Semaphore(max(options.jobs, 1))
     with testkit.temporary_directory(MEMORY if os.access(MEMORY, os.W_OK) else None) as directory:
         for group in groups:
             # The last scenarios start first, because they take longest.
-            runs = {scenario.number: in_background(run, scenario, directory, options, places) for scenario in reversed(group)}
+            runs = {scenario.number: in_background(run, scenario, directory, options, places, reports) for scenario in reversed(group)}
             results |= {number: future.result() for number, future in runs.items()}
+    # The reports come last, because CI shows only the end of the output.
+    for report in reports:
+        print(f"\n{report}")
     passed = [figures for figures in results.values() if figures]
     if options.json:
         options.json.write_text(json.dumps(sum(passed, Counter())))
