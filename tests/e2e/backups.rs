@@ -4,6 +4,7 @@ use std::fs;
 use std::io::{self, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
 use std::process::Stdio;
 use std::thread;
@@ -95,6 +96,19 @@ async fn only_a_complete_stream_counts_as_a_backup_and_is_restored() {
     }
     sh(&cluster, 0, "cat data.backup | leasehold data restore -");
     sh(&cluster, 0, "leasehold data get r k | cmp - value");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_its_owner_can_read_a_backup_even_if_the_shell_has_created_the_file() {
+    let cluster = start().await;
+    for command in ["data backup", "cluster backup", "cluster backup --local"] {
+        for target in ["saved", "- > saved", "/dev/stdout >> saved"] {
+            let script = format!("umask 022; rm -f saved; leasehold {command} {target}");
+            sh(&cluster, 0, &script);
+            let mode = fs::metadata(cluster.directory().join("saved")).unwrap().mode();
+            assert_eq!(format!("{:o}", mode & 0o777), "600", "{script}");
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -37,6 +37,17 @@ fn certs_prints_the_secrets_of_the_servers_only_with_a_host() {
 }
 
 #[test]
+fn only_its_owner_can_read_a_file_of_secrets_that_the_shell_has_created() {
+    let directory = tempfile::tempdir().unwrap();
+    let script = r#"umask 022; "$0" certs certs > settings && "$0" certs certs --secrets x > keys"#;
+    let mut shell = Command::new("sh");
+    let output = shell.args(["-c", script]).arg(binary()).current_dir(&directory).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let mode = |name| fs::metadata(directory.path().join(name)).unwrap().mode() & 0o777;
+    assert_eq!((mode("settings"), mode("keys")), (0o644, 0o600));
+}
+
+#[test]
 fn certs_adds_complete_key_pairs_and_never_overwrites_a_file() {
     let directory = tempfile::tempdir().unwrap();
     let directory = directory.path();

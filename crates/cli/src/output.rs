@@ -1,7 +1,10 @@
 //! Output. Results go to stdout: as plain text, or as one JSON object per line.
 //! Messages for people go to stderr.
 
+use std::fs::{File, Permissions};
 use std::io::{self, IsTerminal, Write};
+use std::os::fd::AsFd;
+use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use serde::Serialize;
@@ -104,6 +107,25 @@ pub(crate) fn print_bytes(bytes: &[u8]) -> Result<(), Failure> {
         is_silent: error.kind() == io::ErrorKind::BrokenPipe,
         ..Failure::new(crate::exit::OTHER, "OUTPUT_FAILED", format!("stdout: {error}"))
     })
+}
+
+/// Returns stdout for keys or data. If it is a regular file, only its owner keeps access, because a
+/// shell creates files that everybody can read.
+pub(crate) fn private_stdout() -> io::Result<File> {
+    let file = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+    let metadata = file.metadata()?;
+    let mode = metadata.permissions().mode();
+    // Under `sudo -u`, the file belongs to another user. That must not prevent a backup.
+    if metadata.is_file()
+        && mode & 0o077 != 0
+        && let Err(error) = file.set_permissions(Permissions::from_mode(mode & 0o700))
+    {
+        say(&format!(
+            "leasehold: other users may read the output file, because its mode cannot be changed: \
+             {error}; run `chmod 600` on it"
+        ));
+    }
+    Ok(file)
 }
 
 /// Prints a line on stderr. Drops the line if the disk is full, or the pipe is closed or blocked.

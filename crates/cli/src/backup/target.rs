@@ -3,7 +3,6 @@
 use std::fs::{self, File};
 use std::io::{self, IsTerminal, Read, Seek, Write};
 use std::num::NonZeroUsize;
-use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -15,7 +14,7 @@ use super::kind::{Backup, START_BYTES};
 use super::{CHUNK_BYTES, PAUSE_TIMEOUTS};
 use crate::common::Common;
 use crate::exit::{Exit, Failure};
-use crate::output::{Format, format_duration, rfc3339, say, say_if_interactive};
+use crate::output::{Format, format_duration, private_stdout, rfc3339, say, say_if_interactive};
 use crate::signals;
 
 const KEEP_DEFAULT: usize = 7;
@@ -142,8 +141,7 @@ async fn save_to_stdout<B: Backup>(
     common: &Common,
     write: impl AsyncFnOnce(&mut Output) -> Result<B, Failure>,
 ) -> Result<(), Failure> {
-    let (name, file) =
-        (Path::new("stdout"), File::from(io::stdout().as_fd().try_clone_to_owned()?));
+    let (name, file) = (Path::new("stdout"), private_stdout()?);
     if B::IS_BINARY && file.is_terminal() {
         return Err(Failure::usage(
             "stdout is a terminal, which would damage the backup; add `> FILE`, and run a \

@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 
 use crate::dev::certs;
 use crate::exit::{Exit, Failure};
-use crate::output::{print_line, say};
+use crate::output::{print_line, private_stdout, say};
 
 /// Create a private CA and certificates for TLS
 ///
@@ -94,6 +94,7 @@ pub(crate) fn run(args: &CertsArgs) -> Result<Exit, Failure> {
         say(&format!("leasehold: wrote {names}"));
     }
     if let Some(prefix) = &args.secrets {
+        private_stdout()?;
         print_line(&secrets(args, prefix, &clients)?.to_string())?;
         return Ok(Exit::Done);
     }

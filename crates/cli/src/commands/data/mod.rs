@@ -100,7 +100,7 @@ enum DataCommand {
 Examples:
   leasehold data backup store.backup
   leasehold data backup /var/backups/leasehold --keep 30
-  leasehold data backup - | gzip > store.backup.gz")]
+  (umask 077; leasehold data backup - | gzip > store.backup.gz)")]
     Backup(TargetArgs),
     /// Restore a backup into a running, empty store, and bind it to the cluster in --endpoints
     ///
