@@ -38,7 +38,7 @@ from testkit import Failure
 MEMORY = Path("/dev/shm")
 # The generated sequences that run with the scenarios.
 SEEDS = range(1, 4)
-# This many scenarios keep two cores busy. More would not finish sooner, and a driver that waits for the CPU loses its leases.
+# This many scenarios keep two cores busy. More would save little time, and a driver that waits for the CPU loses its leases.
 JOBS = 8
 
 
