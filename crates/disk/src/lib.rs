@@ -3,7 +3,7 @@
 //!
 //! All durable state of a node goes through one small trait, [`Disk`]. So the same code runs on a
 //! real directory ([`MachineDisk`]) and, in tests, on a simulated disk that crashes on command
-//! (`tests/fake-disk`).
+//! (`tests/support/fake-disk`).
 //!
 //! Reading order: [`Disk`] is the interface of a disk. [`RecordStream`] is the write-ahead log.
 //! [`replace_atomically`] is for files that are always written as a whole. [`Identity`] and

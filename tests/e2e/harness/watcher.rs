@@ -1,4 +1,4 @@
-//! Records a cluster's events from the first revision on, for the checker in `tests/history`.
+//! Records a cluster's events from the first revision on, for the checker in `tests/support/history`.
 //!
 //! The checker finds reused tokens, overlapping leases and grants out of queue order. The watcher
 //! resumes on the next node when its stream breaks, so each crash also tests that watches resume.

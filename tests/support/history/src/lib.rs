@@ -2,7 +2,7 @@
 //! responses.
 //!
 //! A history is a list of [`record::Record`]s with times from one clock. It is written by a
-//! [`Recorder`], or by any program that follows `tests/history/README.md`. [`check`] finds
+//! [`Recorder`], or by any program that follows `tests/support/history/README.md`. [`check`] finds
 //! violations.
 //!
 //! Each of the files `s01` to `s10` and `revision_order` checks one property, in O(n log n) for n

@@ -1,7 +1,7 @@
 //! The lines of a history: a call with its response, an event, or a belief (an interval in which a
 //! client relied on its lease).
 //!
-//! `tests/history/README.md` describes this public format. Each type here is one kind of line.
+//! `tests/support/history/README.md` describes this public format. Each type here is one kind of line.
 //! Unknown fields are errors, because a misspelt field would otherwise silently disable a check.
 
 mod calls;

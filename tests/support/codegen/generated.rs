@@ -70,7 +70,7 @@ fn contents(folder: &Path) -> BTreeMap<String, Vec<u8>> {
 
 #[test]
 fn the_generated_code_matches_the_proto_files() {
-    let project = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let project = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
     let (root, committed) = (project.join("proto"), project.join("crates/api/src/generated"));
     if std::env::var_os("GENERATE").is_some() {
         generate(&root, &committed);

@@ -44,7 +44,7 @@ impl History {
     /// Reads one JSON object from each line. Ignores empty lines.
     ///
     /// # Errors
-    /// [`HistoryError`] with the number of the first line that violates `tests/history/README.md`.
+    /// [`HistoryError`] with the number of the first line that violates `tests/support/history/README.md`.
     pub fn read(text: impl BufRead) -> Result<Self, HistoryError> {
         let mut lines = Vec::new();
         for (line, text) in (1..).zip(text.lines()) {
