@@ -157,12 +157,12 @@ def cpu_bound_suites(seed, profile):
             "fuzz",
             None,
             """set -e; PATH=$PWD/target/cargo-fuzz/bin:$PATH
-              targets=$(cargo fuzz list --fuzz-dir tests/fuzz); test -n "$targets"
+              targets=$(cargo fuzz list --fuzz-dir tests/search/fuzz); test -n "$targets"
               for name in $targets; do
                 mkdir -p target/fuzz/$name
-                CARGO_PROFILE_RELEASE_LTO=off cargo fuzz run --fuzz-dir tests/fuzz --features fuzzer --sanitizer none \
-                  $name target/fuzz/$name tests/fuzz/*/$name -- -max_total_time=45 -max_len=4096 -timeout=60 -rss_limit_mb=1024 \
-                  $(find tests/fuzz/dictionaries -name $name.dict -printf -dict=%p)
+                CARGO_PROFILE_RELEASE_LTO=off cargo fuzz run --fuzz-dir tests/search/fuzz --features fuzzer --sanitizer none \
+                  $name target/fuzz/$name tests/search/fuzz/*/$name -- -max_total_time=45 -max_len=4096 -timeout=60 -rss_limit_mb=1024 \
+                  $(find tests/search/fuzz/dictionaries -name $name.dict -printf -dict=%p)
               done""",
             binaries="",
             needs=("cargo install --locked --debug --root target/cargo-fuzz cargo-fuzz --version 0.13.2",),

@@ -1,6 +1,6 @@
-//! Entry points for `tests/fuzz/`: parse a command line without starting a process. Compiled only
+//! Entry points for `tests/search/fuzz/`: parse a command line without starting a process. Compiled only
 //! with the `fuzz` feature.
-#![allow(missing_docs, reason = "used only by tests/fuzz, which explains each")]
+#![allow(missing_docs, reason = "used only by tests/search/fuzz, which explains each")]
 
 use std::ffi::OsString;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Entry points for the fuzz targets in `tests/fuzz/`: the conversion of stream messages, the
+//! Entry points for the fuzz targets in `tests/search/fuzz/`: the conversion of stream messages, the
 //! claims of a client, and its timeouts. They exist only with the feature `fuzz` and are not part
 //! of the public API.
 #![allow(missing_docs, reason = "used only by the fuzz targets")]

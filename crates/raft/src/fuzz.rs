@@ -1,9 +1,12 @@
-//! Entry points for the fuzz tests in `tests/fuzz/`: they parse bytes from peers and from the disk
+//! Entry points for the fuzz tests in `tests/search/fuzz/`: they parse bytes from peers and from the disk
 //! without a running node. Compiled only with the feature `fuzz`.
 //!
 //! Each function converts its input into this crate's private types and back. So a fuzz test can
 //! compare input and output without access to these types.
-#![allow(missing_docs, reason = "only `tests/fuzz/` uses these items, and explains them there")]
+#![allow(
+    missing_docs,
+    reason = "only `tests/search/fuzz/` uses these items, and explains them there"
+)]
 
 use std::sync::Arc;
 

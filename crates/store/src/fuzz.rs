@@ -1,6 +1,6 @@
-//! Access for `tests/fuzz/` to the store's rules, on any redb backend, without threads or a
+//! Access for `tests/search/fuzz/` to the store's rules, on any redb backend, without threads or a
 //! network. Not part of the public API.
-#![allow(missing_docs, reason = "used only by tests/fuzz")]
+#![allow(missing_docs, reason = "used only by tests/search/fuzz")]
 
 use leasehold_fence::{Floor, Mark};
 use leasehold_types::{

@@ -32,13 +32,13 @@ fn variants(source: &str, of: &str) -> BTreeSet<String> {
 }
 
 fn changed_protocols() -> BTreeSet<String> {
-    let mut names = variants(&read("tests/model/src/mutant.rs"), "Mutant");
+    let mut names = variants(&read("tests/search/model/src/mutant.rs"), "Mutant");
     assert!(names.remove("None"), "the unmodified protocol");
     names
 }
 
 fn simulated() -> BTreeSet<String> {
-    variants(&read("tests/sim/src/simulation/plan.rs"), "Mutation")
+    variants(&read("tests/search/sim/src/simulation/plan.rs"), "Mutation")
 }
 
 #[test]

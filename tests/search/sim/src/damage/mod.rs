@@ -6,7 +6,7 @@
 //! outcome. The store is tested in the same way (`store`). `mutation` has planted bugs that these
 //! tests must detect.
 //!
-//! Not covered: two faults at once, except a power cut of all nodes. `tests/sim/damage.md` lists
+//! Not covered: two faults at once, except a power cut of all nodes. `tests/search/sim/damage.md` lists
 //! the expected outcome for each file and kind of damage.
 
 mod ack_log;

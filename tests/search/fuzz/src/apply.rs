@@ -14,10 +14,10 @@ use leasehold_types::{
 use crate::input::{pieces, value};
 
 #[allow(dead_code, reason = "shared with the tests of the state machine, which use more of it")]
-#[path = "../../../crates/core/tests/all/support/history.rs"]
+#[path = "../../../../crates/core/tests/all/support/history.rs"]
 mod history;
 #[allow(dead_code, reason = "shared with the tests of the state machine, which use more of it")]
-#[path = "../../../crates/core/tests/all/support/model.rs"]
+#[path = "../../../../crates/core/tests/all/support/model.rs"]
 mod model;
 
 const BATCHES_MAX: usize = 48;

@@ -13,7 +13,7 @@
 //! hold), `ghost` and `checks` (how violations are recorded), `key` (which states count as equal),
 //! `protocol` and `mutant` (protocols with a bug), `configurations` and `mutant_cases` (what is
 //! run), `model` and `run` (the search, which all models share). The results are in
-//! `tests/model/README.md`.
+//! `tests/search/model/README.md`.
 //!
 //! # Why the search terminates
 //!
