@@ -51,7 +51,7 @@ fn collect_file(path: &Path, found: &mut BTreeMap<String, u32>) {
 /// All tests of the workspace as `crate::file::name`, and how many tests have this name.
 fn all_tests() -> BTreeMap<String, u32> {
     let mut all = BTreeMap::new();
-    for area in ["crates", "tests", "tests/search", "tests/support"] {
+    for area in ["crates", "tests", "tests/faults", "tests/search", "tests/support"] {
         for entry in fs::read_dir(root().join(area)).expect("it is there") {
             let path = entry.expect("it can be read").path();
             let mut found = BTreeMap::new();
@@ -68,7 +68,7 @@ fn all_tests() -> BTreeMap<String, u32> {
 /// The source of the program's main file, which lists its subcommands.
 fn subcommands_of(program: &str) -> String {
     let source = match program {
-        "leasehold-chaos" => "tests/chaos/src/main.rs",
+        "leasehold-chaos" => "tests/faults/chaos/src/main.rs",
         "leasehold-sim" => "tests/search/sim/src/main.rs",
         "leasehold-model" => "tests/search/model/src/main.rs",
         other => panic!("there is no program {other}"),

@@ -20,7 +20,7 @@ fn the_document_has_one_row_for_each_attack() {
     let output = attack(&["list"]);
     let list = String::from_utf8_lossy(&output.stdout).into_owned();
     let names = list.lines().filter_map(|line| line.split_whitespace().next());
-    let document = include_str!("../../../tests/attack/README.md");
+    let document = include_str!("../README.md");
     let rows = document.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());
     assert_eq!(rows.collect::<Vec<_>>(), names.collect::<Vec<_>>());
 }
