@@ -187,7 +187,9 @@ def measuring_suites():
         Suite("cost", "target/release/leasehold-cost check", tools="valgrind strace", binaries="leasehold leasehold-cost"),
         Suite("memory", "pytest tests/e2e/test_memory.py"),
         Suite("log-burst", None, "tests/e2e/log-burst", binaries=""),
-        Suite("benchmarks", None, "tests/comparison/brief", tools="go ip java node postgresql", binaries="leasehold leasehold-sim", needs=(WHEEL,)),
+        Suite(
+            "benchmarks", None, "benchmarks/comparison/brief", tools="go ip java node postgresql", binaries="leasehold leasehold-sim", needs=(WHEEL,)
+        ),
     ]
 
 

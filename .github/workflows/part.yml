@@ -15,7 +15,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: ${{ inputs.minutes }}
     env:
-      # Pinned, because lints and the instruction counts of tests/cost depend on the compiler.
+      # Pinned, because lints and the instruction counts of benchmarks/cost depend on the compiler.
       RUSTUP_TOOLCHAIN: 1.100.1
     steps:
       - uses: actions/checkout@v5

@@ -39,7 +39,7 @@ def test_one_command_sets_the_address_in_every_package_and_can_be_repeated(copy)
     assert {package["repository"] for package in packages if package["publish"] is None} == {URL}
     run("go", "vet", "./...", cwd=copy / "clients/go")
     assert run("go", "list", "-m", cwd=copy / "clients/go") == "git.example.org/Owner/locks/clients/go\n"
-    assert run("gofmt", "-l", "clients/go", "tests/comparison", cwd=copy) == ""
+    assert run("gofmt", "-l", "clients/go", "benchmarks/comparison", cwd=copy) == ""
     assert f"{GROUP}:leasehold-client" in run(ROOT / "clients/java/test", "maven", "validate", cwd=copy / "clients/java")
     run(ROOT / "target/node/bin/biome", "ci", "package.json", cwd=copy / "clients/node")
     assert json.loads((copy / "clients/node/package.json").read_text())["repository"]["url"] == f"git+{URL}.git"

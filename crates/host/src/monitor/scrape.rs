@@ -22,7 +22,7 @@ const SAMPLES_MAX: usize = 1_024;
 /// A histogram of durations. Clones share it.
 ///
 /// The Prometheus library's histogram takes a lock and 100 instructions per sample, which is too
-/// slow, because an acquire and its release record four samples (`tests/cost/README.md`).
+/// slow, because an acquire and its release record four samples (`benchmarks/cost/README.md`).
 #[derive(Clone, Debug)]
 pub struct Histogram(Arc<Buckets>);
 

@@ -82,7 +82,7 @@ impl Timing {
 
     /// The default: `heartbeat` is 50 ms, `election_min` 150 ms, and `election_max` 300 ms.
     /// Replacing an unresponsive leader takes about half a second. Ten minutes with saturated CPUs
-    /// caused no election (tests/comparison/limits.py). No lease is lost in a spurious election.
+    /// caused no election (benchmarks/comparison/limits.py). No lease is lost in a spurious election.
     pub fn quick() -> Self {
         Self::new(Duration::from_millis(50), Duration::from_millis(150), Duration::from_millis(300))
     }

@@ -51,7 +51,7 @@ fn collect_file(path: &Path, found: &mut BTreeMap<String, u32>) {
 /// All tests of the workspace as `crate::file::name`, and how many tests have this name.
 fn all_tests() -> BTreeMap<String, u32> {
     let mut all = BTreeMap::new();
-    for area in ["crates", "tests", "tests/faults", "tests/search", "tests/support"] {
+    for area in ["benchmarks", "crates", "tests", "tests/faults", "tests/search", "tests/support"] {
         for entry in fs::read_dir(root().join(area)).expect("it is there") {
             let path = entry.expect("it can be read").path();
             let mut found = BTreeMap::new();

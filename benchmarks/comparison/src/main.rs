@@ -1,7 +1,7 @@
 //! Runs the workloads of `leasehold bench` on etcd, ZooKeeper, Redlock and PostgreSQL.
 //!
 //! `load` prints the same lines as `leasehold --output json bench`, because it uses the same code.
-//! `tests/comparison/run.py` starts the clusters and runs the rounds. `docs/performance.md`
+//! `benchmarks/comparison/run.py` starts the clusters and runs the rounds. `docs/performance.md`
 //! explains how the systems are compared.
 
 mod busy;

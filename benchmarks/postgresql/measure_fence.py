@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """What the fence costs a transaction that updates one row, beside the same transaction without it, and with the fence of 0.1.0.
 
-    tests/e2e/postgresql/measure_fence.py
+    benchmarks/postgresql/measure_fence.py
 
 pgbench calls a server with fsync over loopback TCP. Each ratio is the median of --rounds rounds, each of which measures all variants.
 """
@@ -9,9 +9,12 @@ pgbench calls a server with fsync over loopback TCP. Each ratio is the median of
 import argparse
 import gzip
 import statistics
+import sys
 
-from servers import Server, bin_directory, install
 from testkit import ROOT, free_port, markdown_table, run, run_script, temporary_directory
+
+sys.path.append(str(ROOT / "tests/e2e/postgresql"))
+from servers import Server, bin_directory, install
 
 TOKEN = 1 << 52
 RESOURCES = {"1,000 resources": "random(1, 1000)", "a new resource each time": f"random(1, {TOKEN})"}

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures Leasehold, etcd, ZooKeeper, Redlock and PostgreSQL side by side, and writes docs/performance.md.
 
-usage: tests/comparison/run.py [--parts PART,...] [--rounds N] [--only NAME,...] [--cells CELL,...] [--data-dir DIR] ...
+usage: benchmarks/comparison/run.py [--parts PART,...] [--rounds N] [--only NAME,...] [--cells CELL,...] [--data-dir DIR] ...
 
 Installs what is missing from Debian's packages, and starts three nodes of each system on loopback, with every commit synced.
 
@@ -11,7 +11,7 @@ Installs what is missing from Debian's packages, and starts three nodes of each 
   slow      the rates with fsyncs of 2 ms and round trips of 1 ms
 
 Each part prints its table, and replaces its own figures in docs/performance.md, docs/performance.svg and
-tests/comparison/results.csv. With --only, --cells, --no-report or --brief, the script writes only tests/comparison/target/results.csv.
+benchmarks/comparison/results.csv. With --only, --cells, --no-report or --brief, the script writes only benchmarks/comparison/target/results.csv.
 
 The script stops all its child processes, even when it is interrupted or killed. Its directory is deleted, unless it is killed.
 

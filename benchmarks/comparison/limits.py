@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures Leasehold at its limits: under overload, with many leases, and in long runs.
 
-usage: tests/comparison/limits.py [--only PART,...] [--brief] [--data-dir DIR] [--leasehold COMMAND]
+usage: benchmarks/comparison/limits.py [--only PART,...] [--brief] [--data-dir DIR] [--leasehold COMMAND]
 
 Parts, each on three new nodes with the shipped defaults, on loopback, with every commit synced:
 
@@ -14,7 +14,7 @@ Parts, each on three new nodes with the shipped defaults, on loopback, with ever
   failover    SIGKILL of the leader to the next grant, --kills times
   sizing      measures and writes the table in docs/scale.md
 
-Prints the figures, and updates them in tests/comparison/target/limits.json. Memory is the RSS of the largest node.
+Prints the figures, and updates them in benchmarks/comparison/target/limits.json. Memory is the RSS of the largest node.
 A part fails if its load does not work, but never because it is slow.
 The script stops all its child processes, even when it is interrupted or killed.
 """

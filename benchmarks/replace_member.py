@@ -2,8 +2,8 @@
 """Measures the replacement of a dead member while clients hold many leases.
 
     cargo build --release
-    tests/e2e/replace_member.py                     # 1,000,000 leases; about five minutes, 6 GB of memory
-    tests/e2e/replace_member.py --leases 50000      # a quick trial
+    benchmarks/replace_member.py                     # 1,000,000 leases; about five minutes, 6 GB of memory
+    benchmarks/replace_member.py --leases 50000      # a quick trial
 
 Starts three nodes on this machine. One program holds the leases and renews them, and another one acquires and
 releases free resources. Then one node is killed, and a node on an empty disk takes its place. Prints how long this took,

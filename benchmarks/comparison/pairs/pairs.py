@@ -1,4 +1,4 @@
-"""Times acquire-release pairs with a Python library, as `tests/comparison/clients.py` describes: `python pairs.py LIBRARY [ADDRESS]`."""
+"""Times acquire-release pairs with a Python library, as `benchmarks/comparison/clients.py` describes: `python pairs.py LIBRARY [ADDRESS]`."""
 
 import asyncio
 import sys

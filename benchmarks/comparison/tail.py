@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Shows how much of a single client's tail latency the machine causes.
 
-usage: tests/comparison/tail.py [--brief]        # as root, after `cargo build --release`
+usage: benchmarks/comparison/tail.py [--brief]        # as root, after `cargo build --release`
 
 The data is first on the disk, and then in memory. Beside the load, a real-time process on each core sleeps for 2 ms
 again and again. No other program can delay it. So if it wakes up late, the core itself has stalled, for example because the host

@@ -1,4 +1,4 @@
-// Times acquire-release pairs with the Go library, as `tests/comparison/clients.py` describes.
+// Times acquire-release pairs with the Go library, as `benchmarks/comparison/clients.py` describes.
 package main
 
 import (

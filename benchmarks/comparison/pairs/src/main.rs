@@ -1,4 +1,4 @@
-//! Times acquire-release pairs with the Rust client, as `tests/comparison/clients.py` describes.
+//! Times acquire-release pairs with the Rust client, as `benchmarks/comparison/clients.py` describes.
 
 use std::error::Error;
 use std::time::Instant;

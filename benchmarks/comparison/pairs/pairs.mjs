@@ -1,4 +1,4 @@
-// Times acquire-release pairs with the Node library, as `tests/comparison/clients.py` describes.
+// Times acquire-release pairs with the Node library, as `benchmarks/comparison/clients.py` describes.
 
 import { createInterface } from "node:readline";
 import { Client } from "../../../clients/node/dist/index.js";

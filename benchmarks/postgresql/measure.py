@@ -2,8 +2,8 @@
 """How fast the store is with PostgreSQL, beside the embedded engine and beside plain writes of the same server.
 
     cargo build --release
-    (cd tests/comparison && cargo build --release)      # needs protoc, for the client of etcd
-    tests/e2e/postgresql/measure.py
+    (cd benchmarks/comparison && cargo build --release)      # needs protoc, for the client of etcd
+    benchmarks/postgresql/measure.py
 
 Prints two tables. Each figure is the median of --rounds rounds, each of which measures all variants.
 """
@@ -12,12 +12,15 @@ import argparse
 import json
 import os
 import statistics
+import sys
 
-from servers import start_pair
-from stores import Leases, replicas, start_embedded
 from testkit import LEASEHOLD, ROOT, run, run_script, temporary_directory
 
-PEERS = ROOT / "tests" / "comparison" / "target" / "release" / "leasehold-peers"
+sys.path.append(str(ROOT / "tests/e2e/postgresql"))
+from servers import start_pair
+from stores import Leases, replicas, start_embedded
+
+PEERS = ROOT / "benchmarks" / "comparison" / "target" / "release" / "leasehold-peers"
 
 
 def through_a_store(address, clients):

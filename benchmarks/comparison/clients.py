@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures how long one client needs for a pair, which is an acquire and its release, in each library.
 
-usage: tests/comparison/clients.py [--rounds N] [--pairs N] [--brief] [--data-dir DIR] [--leasehold COMMAND]
+usage: benchmarks/comparison/clients.py [--rounds N] [--pairs N] [--brief] [--data-dir DIR] [--leasehold COMMAND]
 
 The libraries take turns, so that a change of the machine's load hits all of them. Each has a program in `pairs`. It
 reads a count from each line of its input, runs that many pairs, and prints their nanoseconds in one line.
