@@ -40,7 +40,7 @@ PLAIN_GO_DRIVER = "cd clients/go && go build -o ../../target/plain-go-driver ./i
 PYTHON_DRIVERS = "target/python-client/bin/python clients/python/tests/drivers"
 JAVA_DRIVER, NODE_DRIVER = "tests/conformance/drivers/java", "target/node/bin/node clients/node/tests/driver.mjs"
 WHEEL, JARS, NPM_PACKAGE = (f"clients/{language}/test build" for language in ("python", "java", "node"))
-FENCE_DRIVERS = " && ".join(f"tests/e2e/postgresql/drivers/{language}/build" for language in ("go", "java", "rust"))
+FENCE_DRIVERS = " && ".join(f"tests/system/postgresql/drivers/{language}/build" for language in ("go", "java", "rust"))
 RELEASE_TOOLS = "docker helm java node syft"
 # This build reuses the libraries of the quick tests, and does not overwrite their binary.
 PORTABLE = (
@@ -185,8 +185,8 @@ def measuring_suites():
         ),
         # At idle priority, this suite's node could exceed its startup timeout.
         Suite("cost", "target/release/leasehold-cost check", tools="valgrind strace", binaries="leasehold leasehold-cost"),
-        Suite("memory", "pytest tests/e2e/test_memory.py"),
-        Suite("log-burst", None, "tests/e2e/log-burst", binaries=""),
+        Suite("memory", "pytest tests/system/test_memory.py"),
+        Suite("log-burst", None, "tests/faults/log-burst", binaries=""),
         Suite(
             "benchmarks", None, "benchmarks/comparison/brief", tools="go ip java node postgresql", binaries="leasehold leasehold-sim", needs=(WHEEL,)
         ),
@@ -276,8 +276,8 @@ def timed_suites(seed):
         chaos("failed-syncs", "eio", None, {"failed_syncs": 10}),
         Suite(
             "kubernetes",
-            "tests/e2e/kubernetes/run.py",
-            "tests/e2e/kubernetes/run.py --long",
+            "tests/system/kubernetes/run.py",
+            "tests/system/kubernetes/run.py --long",
             tools=f"kubernetes ip nft openssl postgresql prometheus {RELEASE_TOOLS}",
             needs=("deploy/release",),
         ),
@@ -288,37 +288,37 @@ def timed_suites(seed):
 
 def waiting_suites(seed):
     """The suites with real processes that only wait for states. With release builds, one of them runs beside the timed suites."""
-    fences = "tests/e2e/postgresql/libraries"
-    files = "pytest tests/e2e/fenced_files -n 2 --dist loadscope"
+    fences = "tests/system/postgresql/libraries"
+    files = "pytest tests/system/fenced_files -n 2 --dist loadscope"
     return [
         Suite("privileged", "cargo test --locked --workspace --tests -- --ignored --skip engines::postgres::", binaries=""),
         Suite("demo", '"$LEASEHOLD_BINARY" demo'),
-        Suite("book", "pytest tests/e2e/book", gate=True, tools="mdbook"),
-        Suite("guides", "pytest tests/e2e/test_guides.py", tools="curl jq openssl"),
+        Suite("book", "pytest tests/system/book", gate=True, tools="mdbook"),
+        Suite("guides", "pytest tests/system/test_guides.py", tools="curl jq openssl"),
         Suite("python", 'clients/python/test "$LEASEHOLD_BINARY"', gate=True, tools="postgresql", needs=(WHEEL,)),
         Suite("go", 'clients/go/test "$LEASEHOLD_BINARY"', gate=True, tools="go", needs=(GO_DRIVER,)),
         Suite("java", 'clients/java/test "$LEASEHOLD_BINARY"', gate=True, tools="java openssl", needs=(JARS,)),
         Suite("node", 'clients/node/test "$LEASEHOLD_BINARY"', gate=True, tools="node", needs=(NPM_PACKAGE,)),
         Suite(
             "library-guides",
-            "pytest tests/e2e/test_library_guides.py tests/e2e/java",
+            "pytest tests/system/test_library_guides.py tests/system/java",
             gate=True,
             tools="java node postgresql",
             needs=(JARS, NPM_PACKAGE),
         ),
-        Suite("monitoring", "pytest tests/e2e/monitoring", tools="prometheus"),
+        Suite("monitoring", "pytest tests/system/monitoring", tools="prometheus"),
         chaos("power-cuts", "power", f"power --seed {seed}", {"power_cuts": 100, "controls_that_lost_something": 2}),
-        Suite("chart", "pytest tests/e2e/test_chart_values.py", gate=True, tools="helm"),
-        Suite("compose", "pytest tests/e2e/test_compose.py", tools="docker compose", needs=("deploy/build-image.sh",)),
+        Suite("chart", "pytest tests/system/test_chart_values.py", gate=True, tools="helm"),
+        Suite("compose", "pytest tests/system/test_compose.py", tools="docker compose", needs=("deploy/build-image.sh",)),
         Suite(
             "packages",
-            "pytest tests/e2e/packages",
+            "pytest tests/system/packages",
             tools=f"compose curl debootstrap go ip jq mandoc openssl rpm systemd {RELEASE_TOOLS}",
             needs=("deploy/release",),
         ),
-        Suite("web-ui", "pytest tests/e2e/web_ui", tools="chromium ip"),
+        Suite("web-ui", "pytest tests/system/web_ui", tools="chromium ip"),
         # In parallel, because many of its tests wait for a timeout of the store.
-        Suite("postgresql", f"pytest tests/e2e/postgresql -n 8 --ignore={fences}", gate=True, tools="postgresql pgbouncer openssl ps"),
+        Suite("postgresql", f"pytest tests/system/postgresql -n 8 --ignore={fences}", gate=True, tools="postgresql pgbouncer openssl ps"),
         Suite(
             "library-fences",
             f"{FENCE_DRIVERS} && pytest {fences} -n 3 --dist loadgroup",
@@ -328,9 +328,9 @@ def waiting_suites(seed):
             needs=(WHEEL, JARS, NPM_PACKAGE),
         ),
         Suite("files", files, f"{files} --long", tools="seaweedfs"),
-        Suite("databases", "pytest tests/e2e/test_databases.py", tools="databases"),
-        Suite("upgrade", "pytest tests/e2e/test_upgrade.py", tools="postgresql", needs=("tests/build-previous-release",)),
-        Suite("fixtures", "pytest tests/fixtures", gate=True, tools="postgresql"),
+        Suite("databases", "pytest tests/system/test_databases.py", tools="databases"),
+        Suite("upgrade", "pytest tests/system/test_upgrade.py", tools="postgresql", needs=("tests/build-previous-release",)),
+        Suite("fixtures", "pytest tests/system/fixtures", gate=True, tools="postgresql"),
         Suite(
             "soak",
             None,

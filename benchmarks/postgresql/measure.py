@@ -16,7 +16,7 @@ import sys
 
 from testkit import LEASEHOLD, ROOT, run, run_script, temporary_directory
 
-sys.path.append(str(ROOT / "tests/e2e/postgresql"))
+sys.path.append(str(ROOT / "tests/system/postgresql"))
 from servers import start_pair
 from stores import Leases, replicas, start_embedded
 

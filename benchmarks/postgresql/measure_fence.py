@@ -13,7 +13,7 @@ import sys
 
 from testkit import ROOT, free_port, markdown_table, run, run_script, temporary_directory
 
-sys.path.append(str(ROOT / "tests/e2e/postgresql"))
+sys.path.append(str(ROOT / "tests/system/postgresql"))
 from servers import Server, bin_directory, install
 
 TOKEN = 1 << 52
@@ -31,7 +31,7 @@ VARIANTS = {
 def create_databases(server):
     server.sql("create database before", "create database now")
     psql = lambda database, script: run(bin_directory() / "psql", "--set=ON_ERROR_STOP=1", server.url(database=database), input=script)
-    psql("before", gzip.decompress((ROOT / "tests/fixtures/0.1.0/postgresql.sql.gz").read_bytes()).decode())
+    psql("before", gzip.decompress((ROOT / "tests/system/fixtures/0.1.0/postgresql.sql.gz").read_bytes()).decode())
     install(server.url(database="now"))
     table = "create table {0} (id int primary key, balance int) with (fillfactor = 50); insert into {0} select generate_series(1, 1000), 0;"
     for database in "before", "now":

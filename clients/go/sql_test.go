@@ -19,7 +19,7 @@ import (
 	leasehold "example.com/leasehold/clients/go"
 )
 
-// A fakeDatabase is a driver of database/sql with scripted responses. tests/e2e/postgresql has the real drivers.
+// A fakeDatabase is a driver of database/sql with scripted responses. tests/system/postgresql has the real drivers.
 type fakeDatabase struct {
 	driver.Conn
 	driver.Tx

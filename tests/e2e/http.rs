@@ -1,5 +1,5 @@
 //! HTTP/JSON on the client ports. The requests are raw HTTP/1.1, as the simplest client sends
-//! them. `tests/e2e/test_guides.py` tries curl, `buf curl` and Node.
+//! them. `tests/system/test_guides.py` tries curl, `buf curl` and Node.
 
 use std::io::{Seek, Write};
 use std::process::Command;

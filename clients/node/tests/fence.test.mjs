@@ -1,4 +1,4 @@
-// The database is a stub here. The tests with a real one are in tests/e2e.
+// The database is a stub here. The tests with a real one are in tests/system.
 
 import assert from "node:assert/strict";
 import { EventEmitter } from "node:events";

@@ -1,4 +1,4 @@
-// Jest has its own module loader, its own realm and fake timers. tests/e2e/test_library_guides.py runs this file in a
+// Jest has its own module loader, its own realm and fake timers. tests/system/test_library_guides.py runs this file in a
 // project that has installed the package.
 
 const { setTimeout: sleep } = require("node:timers/promises");

@@ -1,4 +1,4 @@
-"""`fence` with each kind of connection, and the guide's examples. tests/e2e/postgresql has the rules that all libraries share."""
+"""`fence` with each kind of connection, and the guide's examples. tests/system/postgresql has the rules that all libraries share."""
 
 import asyncio
 import inspect

@@ -10,7 +10,7 @@
 ///
 /// To change a format or a rule: raise `NEWEST`, and keep the old format or rule for data of a
 /// smaller version. The proposer must refuse a new kind of command until the log has reached the
-/// new version. `tests/e2e/test_upgrade.py` upgrades from the last release.
+/// new version. `tests/system/test_upgrade.py` upgrades from the last release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DataVersion(u8);
 

@@ -1,4 +1,4 @@
-//! The part of the SQL fence that needs no driver. `tests/e2e/postgresql` has the real database.
+//! The part of the SQL fence that needs no driver. `tests/system/postgresql` has the real database.
 
 use leasehold_api::pb::lease::v1 as pb;
 use serde_json::{Value, json};

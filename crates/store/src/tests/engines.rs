@@ -149,7 +149,7 @@ mod postgres {
     use super::*;
     use crate::engine::PostgresConfig;
 
-    /// The test database, which `tests/e2e/postgresql` creates. The tests wipe it.
+    /// The test database, which `tests/system/postgresql` creates. The tests wipe it.
     fn database() -> PostgresConfig {
         let url = std::env::var("LEASEHOLD_TEST_POSTGRES")
             .expect("LEASEHOLD_TEST_POSTGRES is the URL of a database for tests");

@@ -19,7 +19,7 @@ import leasehold.client.testing.TestCluster;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
 
-/** The database is a stub here. The tests with a real one are in tests/e2e. */
+/** The database is a stub here. The tests with a real one are in tests/system. */
 @ExtendWith(LeaseholdExtension.class)
 class SqlFenceTest {
   private static final String DENIAL =

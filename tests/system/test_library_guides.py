@@ -13,7 +13,7 @@ import pytest
 
 from testkit import LEASEHOLD, ROOT, Cluster, Process, attempt, block, blocks, free_port, run, wait_for
 
-sys.path.append(str(ROOT / "tests/e2e/postgresql"))
+sys.path.append(str(ROOT / "tests/system/postgresql"))
 from servers import Server, install
 
 JAVA_GUIDE, NODE_GUIDE = "../clients/java/README.md", "../clients/node/README.md"
@@ -27,7 +27,7 @@ def save_examples(guide, language, directory_of):
     """Saves each example under the name in its first line."""
     for code in blocks(guide, language):
         if "org.springframework" in code:
-            continue  # tests/e2e/java/test_jdbc.py runs it.
+            continue  # tests/system/java/test_jdbc.py runs it.
         name = code.split()[1]
         directory_of(name).mkdir(parents=True, exist_ok=True)
         (directory_of(name) / name).write_text(code)
@@ -150,7 +150,7 @@ def test_the_fenced_transaction_commits_and_is_refused_after_a_larger_token(exam
 def test_the_node_example_survives_the_end_of_its_session_and_its_pool_recovers(node, database, variables):
     _, program = command = node("paused")
     helper = block(NODE_GUIDE, "// payments.mjs").split("await client.run")[0]
-    program.write_text(helper + (ROOT / "tests/e2e/postgresql/drivers/node/paused.mjs").read_text())
+    program.write_text(helper + (ROOT / "tests/system/postgresql/drivers/node/paused.mjs").read_text())
     done = attempt(*command, env=variables)
     assert done.returncode == 0, done.stderr
     assert done.stderr.count("a connection to PostgreSQL has ended") == 1 and "idle-in-transaction timeout" in done.stderr, done.stderr

@@ -1,4 +1,4 @@
-//! The Rust library's driver. `tests/e2e/postgresql/libraries/applications.py` has the protocol.
+//! The Rust library's driver. `tests/system/postgresql/libraries/applications.py` has the protocol.
 
 use std::error::Error as StdError;
 use std::time::Duration;

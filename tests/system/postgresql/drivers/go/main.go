@@ -1,7 +1,7 @@
 // Without a module, Go would behave like version 1.20.
 //go:debug default=go1.24
 
-// The Go library's driver. tests/e2e/postgresql/libraries/applications.py has the protocol.
+// The Go library's driver. tests/system/postgresql/libraries/applications.py has the protocol.
 package main
 
 import (

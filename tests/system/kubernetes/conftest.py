@@ -16,7 +16,7 @@ NAMESPACES = (f"test-{number}" for number in itertools.count())
 @pytest.fixture(scope="session")
 def kubernetes():
     if "KUBERNETES_TEST_DIRECTORY" not in os.environ:
-        pytest.fail("these tests need their own Linux namespaces; start them with tests/e2e/kubernetes/run.py")
+        pytest.fail("these tests need their own Linux namespaces; start them with tests/system/kubernetes/run.py")
     return Kubernetes(enter_namespaces())
 
 

@@ -2,7 +2,7 @@
 """The fence in a PostgreSQL cluster whose leader fails repeatedly.
 
     pip install 'patroni[etcd3,psycopg3]==4.1.5'
-    tests/e2e/postgresql/patroni.py --minutes 10
+    tests/system/postgresql/patroni.py --minutes 10
 
 Starts etcd and three PostgreSQL nodes under Patroni in a temporary directory. A commit waits for one of the two standbys. While clients
 write, the leader's postgres is killed, then the leader's whole node, and then both standbys are stopped for some seconds. In the end,

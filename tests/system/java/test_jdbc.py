@@ -12,7 +12,7 @@ import pytest
 from test_runtimes import JARS, SPRING, java, library
 from testkit import ROOT, TIMEOUT, Cluster, Process, block, free_port, run, wait_for
 
-sys.path.append(str(ROOT / "tests/e2e/postgresql"))
+sys.path.append(str(ROOT / "tests/system/postgresql"))
 from servers import Server, install
 
 GUIDE = "../clients/java/README.md"

@@ -1,4 +1,4 @@
-# Tests that each alert fires only when it should: `promtool test rules tests/e2e/monitoring/alerts.test.yml`. A series has one value a minute.
+# Tests that each alert fires only when it should: `promtool test rules tests/system/monitoring/alerts.test.yml`. A series has one value a minute.
 # `5+2x3` means 5 7 9 11, `1x3` means 1 1 1 1, and `stale` is a failed scrape.
 rule_files: [../../../deploy/monitoring/alerts.yml]
 evaluation_interval: 30s

@@ -2,9 +2,9 @@
 """Runs the Kubernetes tests in new Linux namespaces, so that they leave nothing behind. Other arguments go to pytest.
 
     deploy/release
-    tests/e2e/kubernetes/run.py                     the released files, the secure install and a rolling upgrade
-    tests/e2e/kubernetes/run.py --long              also faults, backups, TLS, PostgreSQL and misuse
-    tests/e2e/kubernetes/run.py --long -k volume    the tests with this word in their name
+    tests/system/kubernetes/run.py                     the released files, the secure install and a rolling upgrade
+    tests/system/kubernetes/run.py --long              also faults, backups, TLS, PostgreSQL and misuse
+    tests/system/kubernetes/run.py --long -k volume    the tests with this word in their name
 
 Needs root, and the programs that `tests/run.py --prepare kubernetes` installs.
 """

@@ -20,7 +20,7 @@ import pytest
 from testkit import LEASEHOLD as NEW
 from testkit import ROOT, TIMEOUT, Cluster, Daemon, Process, attempt, run, wait_for
 
-sys.path.append(str(ROOT / "tests/e2e/postgresql"))
+sys.path.append(str(ROOT / "tests/system/postgresql"))
 from servers import Server
 
 LEASES = 5

@@ -1,6 +1,6 @@
 """The book builds, its links work, its reference is current, and its tutorial runs. Needs mdbook and lychee.
 
-After a change of the sources, `GENERATE=1 pytest tests/e2e/book` updates the reference.
+After a change of the sources, `GENERATE=1 pytest tests/system/book` updates the reference.
 """
 
 import os
