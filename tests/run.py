@@ -188,7 +188,7 @@ def measuring_suites():
         Suite("memory", "pytest tests/system/test_memory.py"),
         Suite("log-burst", None, "tests/faults/log-burst", binaries=""),
         Suite(
-            "benchmarks", None, "benchmarks/comparison/brief", tools="go ip java node postgresql", binaries="leasehold leasehold-sim", needs=(WHEEL,)
+            "benchmarks", None, "benchmarks/comparison/brief", tools="go ip java node postgresql", needs=(WHEEL,)
         ),
     ]
 

@@ -22,7 +22,6 @@ enum Command {
     Meta(commands::meta::MetaArgs),
     Mutations(commands::mutations::MutationsArgs),
     Damage(commands::damage::DamageArgs),
-    Scale(commands::scale::ScaleArgs),
 }
 
 fn main() -> ExitCode {
@@ -33,6 +32,5 @@ fn main() -> ExitCode {
         Command::Meta(args) => commands::meta::run(&args),
         Command::Mutations(args) => commands::mutations::run(&args),
         Command::Damage(args) => commands::damage::run(&args),
-        Command::Scale(args) => commands::scale::run(&args),
     }
 }

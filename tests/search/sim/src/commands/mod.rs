@@ -5,7 +5,6 @@ pub(crate) mod load;
 pub(crate) mod meta;
 pub(crate) mod mutations;
 pub(crate) mod run;
-pub(crate) mod scale;
 mod seeds;
 mod stats;
 pub(crate) mod sweep;

@@ -1,4 +1,4 @@
-//! A cluster on a fault-free network, for measurements and load tests.
+//! A cluster on a fault-free network, for load tests.
 
 use std::time::Duration;
 

@@ -70,8 +70,6 @@ pub(crate) struct NetworkStats {
     pub(crate) slowed: u64,
     /// Messages that arrived twice.
     pub(crate) duplicated: u64,
-    /// Messages between nodes, including lost ones.
-    pub(crate) between_nodes: u64,
     /// Connection attempts and calls by clients.
     pub(crate) client_dials: u64,
     /// Messages on slow links.
@@ -374,7 +372,6 @@ impl Network {
             (0..copies).map(|_| link + conditions.random_delay(path, &mut stats)).collect();
         stats.lost += u64::from(lost && !cut);
         stats.duplicated += u64::from(duplicated && !lost && !cut);
-        stats.between_nodes += count_if_peer_link(from, to);
         state.stats = stats;
         if lost || cut { Vec::new() } else { delays }
     }
@@ -385,7 +382,6 @@ impl Network {
         let link = state.cross_link(from, to);
         let (conditions, mut stats) = (state.conditions.clone(), state.stats);
         let delay = link + conditions.random_delay(rng, &mut stats);
-        stats.between_nodes += count_if_peer_link(from, to);
         state.stats = stats;
         delay
     }
@@ -494,10 +490,6 @@ async fn wait_from(began: Duration, delay: impl Fn() -> Duration) -> bool {
         process::sleep(left().min(Duration::from_millis(100))).await;
     }
     waits
-}
-
-fn count_if_peer_link(from: Host, to: Host) -> u64 {
-    u64::from(matches!((from, to), (Host::Node(_), Host::Node(_))))
 }
 
 /// Drops a lost message after [`LOSS_TIMEOUT`]. This closes the reply channel, so the sender
