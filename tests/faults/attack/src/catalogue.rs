@@ -26,8 +26,6 @@ pub(crate) struct Attack {
     /// The minimum value of each of the attacker's counters after 10 s. Below it, the test fails,
     /// because the attack was too weak.
     pub(crate) minimum: &'static [(&'static str, u64)],
-    /// Whether the attack harms a build without the defences. If not, it is only a regression test.
-    pub(crate) harms_undefended: bool,
     /// Whether another attack or a quick test covers the same defences. If so, only the long
     /// profile runs this attack.
     pub(crate) is_variant: bool,
@@ -84,7 +82,6 @@ const DEFAULT: Attack = Attack {
     setup: Setup::DEFAULT,
     guarantee: Guarantee::Everything,
     minimum: &[],
-    harms_undefended: true,
     is_variant: false,
     http: HttpCoverage::Long,
     run: |_| Box::pin(async { Ok(()) }),
@@ -100,7 +97,6 @@ pub(crate) static ATTACKS: &[Attack] = &[
         name: "control",
         http: HttpCoverage::Never,
         description: "nothing: the load alone must look harmless",
-        harms_undefended: false,
         run: |target| {
             Box::pin(async move {
                 tokio::time::sleep_until(target.until.into()).await;
@@ -147,7 +143,6 @@ pub(crate) static ATTACKS: &[Attack] = &[
         description: "32 connections list a lease with long names 5,000 times in each renewal",
         from: Origin::EightAddresses,
         minimum: &[("renewals sent", 200)],
-        harms_undefended: false,
         is_variant: true,
         run: |target| Box::pin(renewals::large_responses(target, 32, 5_000, renewals::leader)),
         ..DEFAULT
@@ -168,7 +163,6 @@ pub(crate) static ATTACKS: &[Attack] = &[
         from: Origin::HonestAddress,
         guarantee: Guarantee::Failover,
         minimum: &[("renewals sent", 200), ("leaders ended", 1)],
-        harms_undefended: false,
         is_variant: true,
         run: |target| {
             Box::pin(streams::with_failover(target, |it| {
@@ -363,7 +357,6 @@ pub(crate) static ATTACKS: &[Attack] = &[
         description: "eight addresses append one byte to each of 15 values of 0.9 MB",
         guarantee: Guarantee::Leader,
         minimum: &[("append requests", 16)],
-        harms_undefended: false,
         run: |target| Box::pin(tenants::rewrite_values(target, 15, 900_000)),
         ..DEFAULT
     },
@@ -372,7 +365,6 @@ pub(crate) static ATTACKS: &[Attack] = &[
         description: "like `store-rewrites`, but with 1,000 values that fill a page each",
         guarantee: Guarantee::Leader,
         minimum: &[("append requests", 8)],
-        harms_undefended: false,
         is_variant: true,
         run: |target| Box::pin(tenants::rewrite_values(target, 1_000, 2_100)),
         ..DEFAULT
@@ -470,7 +462,6 @@ pub(crate) static ATTACKS: &[Attack] = &[
     Attack {
         name: "flood-watches",
         description: "100 connections open watches that are reset immediately",
-        harms_undefended: false,
         minimum: &[("requests", 5_000)],
         is_variant: true,
         run: |target| Box::pin(floods::flood_requests(target, floods::WATCH_AND_RESET)),
@@ -479,7 +470,6 @@ pub(crate) static ATTACKS: &[Attack] = &[
     Attack {
         name: "flood-resets",
         description: "100 connections send acquires and reset them immediately",
-        harms_undefended: false,
         minimum: &[("requests", 10_000)],
         is_variant: true,
         run: |target| Box::pin(floods::flood_requests(target, floods::ACQUIRE_AND_RESET)),
@@ -489,7 +479,6 @@ pub(crate) static ATTACKS: &[Attack] = &[
         name: "flood-connects",
         http: HttpCoverage::Never,
         description: "100 clients connect to every port and disconnect immediately",
-        harms_undefended: false,
         minimum: &[("connections opened", 10_000)],
         is_variant: true,
         run: |target| Box::pin(floods::flood_connections(target)),
@@ -500,7 +489,6 @@ pub(crate) static ATTACKS: &[Attack] = &[
         http: HttpCoverage::Never,
         description: "clients complete up to 800 TLS handshakes a second, and have no certificate",
         setup: Setup { accepts_tls: true, ..Setup::DEFAULT },
-        harms_undefended: false,
         // The rate depends on the machine: a slow one completes 1,600 to 2,200 in a run.
         minimum: &[("handshakes", 800)],
         is_variant: true,
@@ -610,7 +598,6 @@ pub(crate) static ATTACKS: &[Attack] = &[
         description: "2,000 sessions send one message of 1 MB each, and stay open",
         from: Origin::EightAddresses,
         minimum: &[("requests", 400)],
-        harms_undefended: false,
         is_variant: true,
         run: |target| Box::pin(streams::grown_buffers(target)),
         ..DEFAULT
@@ -639,7 +626,6 @@ pub(crate) static ATTACKS: &[Attack] = &[
         description: "two connections with 7,000 streams each send SETTINGS frames",
         from: Origin::EightAddresses,
         minimum: &[("frames", 10_000)],
-        harms_undefended: false,
         is_variant: true,
         run: |target| Box::pin(floods::resize_windows(target)),
         ..DEFAULT
@@ -650,7 +636,6 @@ pub(crate) static ATTACKS: &[Attack] = &[
                       nothing",
         from: Origin::EightAddresses,
         minimum: &[("requests", 5_000)],
-        harms_undefended: false,
         is_variant: true,
         run: |target| Box::pin(streams::reflection(target)),
         ..DEFAULT
@@ -661,7 +646,6 @@ pub(crate) static ATTACKS: &[Attack] = &[
         guarantee: Guarantee::Leader,
         from: Origin::EightAddresses,
         minimum: &[("replays", 400)],
-        harms_undefended: false,
         is_variant: true,
         run: |target| Box::pin(streams::replay_watches(target)),
         ..DEFAULT
@@ -671,7 +655,6 @@ pub(crate) static ATTACKS: &[Attack] = &[
         description: "eight sessions acquire as many leases as possible",
         from: Origin::EightAddresses,
         minimum: &[("claims", 100_000)],
-        harms_undefended: false,
         is_variant: true,
         guarantee: Guarantee::Responses,
         run: |target| Box::pin(streams::hoard_leases(target, 0)),
@@ -682,7 +665,6 @@ pub(crate) static ATTACKS: &[Attack] = &[
         description: "like `streams-claims`, but with notes of 1 kB",
         from: Origin::EightAddresses,
         minimum: &[("claims", 100_000)],
-        harms_undefended: false,
         is_variant: true,
         guarantee: Guarantee::Responses,
         run: |target| Box::pin(streams::hoard_leases(target, 1_024)),

@@ -6,9 +6,6 @@
 //! process exited or used too much memory, and the history of the load violates no guarantee. In
 //! the long profile, the latencies must also stay near those without the attack.
 //!
-//! An attack proves nothing if it can do no harm. So most attacks must harm a build without the
-//! defences (`--expect-harm`).
-//!
 //! Reading order: [`catalogue`] (the attacks), [`trial`] (one run of one attack), [`testbed`] (the
 //! processes), [`honest`] (the load), [`wire`] and [`http1`] (calls for attackers), [`attacks`].
 
@@ -47,7 +44,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
     max_term_width = 100,
     after_help = "\
 Exit codes:
-  0  every attack was harmless; with --expect-harm, every attack did harm
+  0  every attack was harmless
   1  an attack did harm, or was too weak to prove anything
   2  no verdict: a prerequisite is missing, or the test harness failed"
 )]
@@ -77,9 +74,6 @@ struct RunArgs {
     /// The binary to attack
     #[arg(long, env = "LEASEHOLD_BINARY", default_value = "target/release/leasehold")]
     binary: PathBuf,
-    /// Succeed only if every attack does harm: for a build without the defences
-    #[arg(long)]
-    expect_harm: bool,
     /// Append the figures to this file, as one JSON object
     #[arg(long)]
     json: Option<PathBuf>,
@@ -112,7 +106,7 @@ fn run(args: &RunArgs) -> Outcome<bool> {
     testbed::raise_open_files()?;
     let directory = leasehold_testkit::Directory::new(args.directory.as_deref())?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let mut summary = verdict::Summary::new(args.expect_harm);
+    let mut summary = verdict::Summary::default();
     for (attack, protocol) in attacks {
         let name = attack.name_with_protocol(protocol);
         let below = directory.path().join(&name);

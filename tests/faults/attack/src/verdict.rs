@@ -12,9 +12,8 @@ use crate::findings::Findings;
 use crate::target::Protocol;
 
 /// The results of all attacks so far.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Summary {
-    expect_harm: bool,
     attacks: u64,
     harmful: u64,
     failures: Vec<String>,
@@ -22,10 +21,6 @@ pub(crate) struct Summary {
 }
 
 impl Summary {
-    pub(crate) fn new(expect_harm: bool) -> Self {
-        Self { expect_harm, attacks: 0, harmful: 0, failures: Vec::new(), totals: BTreeMap::new() }
-    }
-
     /// Judges one attack and prints its result.
     pub(crate) fn add(&mut self, (attack, protocol): (&Attack, Protocol), findings: &Findings) {
         self.attacks += 1;
@@ -49,16 +44,11 @@ impl Summary {
                 self.failures.push(short);
             }
         }
-        match (harm.is_empty(), self.expect_harm && attack.harms_undefended) {
-            (true, false) => println!("{name}: harmless"),
-            (false, true) => println!("{name}: did harm, as expected:\n  {}", harm.join("\n  ")),
-            (false, false) => {
-                println!("{name}: DID HARM:\n  {}", harm.join("\n  "));
-                self.failures.extend(harm.into_iter().map(|line| format!("{name}: {line}")));
-            }
-            (true, true) => {
-                self.failures.push(format!("{name}: expected harm, but found none"));
-            }
+        if harm.is_empty() {
+            println!("{name}: harmless");
+        } else {
+            println!("{name}: DID HARM:\n  {}", harm.join("\n  "));
+            self.failures.extend(harm.into_iter().map(|line| format!("{name}: {line}")));
         }
     }
 
