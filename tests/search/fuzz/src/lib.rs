@@ -21,7 +21,6 @@ pub mod config;
 pub mod core_codec;
 pub mod disk_records;
 pub mod durations;
-pub mod history;
 pub mod lease_requests;
 pub mod log_records;
 pub mod names;
@@ -45,7 +44,6 @@ pub const TARGETS: [Target; 18] = [
     ("core_codec", core_codec::check),
     ("disk_records", disk_records::check),
     ("durations", durations::check),
-    ("history", history::check),
     ("lease_requests", lease_requests::check),
     ("log_records", log_records::check),
     ("names", names::check),
