@@ -1,9 +1,9 @@
 //! The web UI and its server.
 //!
 //! The server is a client of the public API. So the access file of the cluster decides what a
-//! viewer may see and do, and nodes and stores have no code for the web UI. `page/` has the three
-//! files that the browser gets. `guard` keeps other websites out, and `viewers` admits those who
-//! have the key or a verified bearer token.
+//! viewer may see and do, and nodes and stores have no code for the web UI. `page/` has the files
+//! that the browser gets. `guard` keeps other websites out, and `viewers` admits those who have the
+//! key or a verified bearer token.
 //!
 //! | Path | Response |
 //! |---|---|
@@ -34,11 +34,31 @@ use tokio::sync::Notify;
 pub use guard::RequestGuard;
 use viewers::Viewers;
 
+/// The entry of `FILES` for the JavaScript module at this path.
+macro_rules! module {
+    ($path:literal) => {
+        ($path, "text/javascript; charset=utf-8", include_str!(concat!("../page", $path)))
+    };
+}
+
 /// The path, the content type and the content of each file.
-const FILES: [(&str, &str, &str); 3] = [
+const FILES: &[(&str, &str, &str)] = &[
     ("/", "text/html; charset=utf-8", include_str!("../page/index.html")),
     ("/page.css", "text/css; charset=utf-8", include_str!("../page/page.css")),
-    ("/page.js", "text/javascript; charset=utf-8", include_str!("../page/page.js")),
+    module!("/actions.js"),
+    module!("/axis.js"),
+    module!("/constants.js"),
+    module!("/drawing.js"),
+    module!("/elements.js"),
+    module!("/formats.js"),
+    module!("/health.js"),
+    module!("/page.js"),
+    module!("/panel.js"),
+    module!("/requests.js"),
+    module!("/resources.js"),
+    module!("/timeline.js"),
+    module!("/updates.js"),
+    module!("/view.js"),
 ];
 
 /// The headers of every response. The Content Security Policy makes the browser refuse `innerHTML`,
@@ -213,4 +233,14 @@ fn stringify_tokens(mut answer: Value) -> Value {
         *token = token.to_string().into();
     }
     answer
+}
+
+#[test]
+fn each_imported_module_is_served() {
+    for (path, _, text) in FILES {
+        for import in text.split(['"', '\'']).filter(|it| it.ends_with(".js")) {
+            let is_served = FILES.iter().any(|file| file.0 == import.trim_start_matches('.'));
+            assert!(is_served, "{path} imports {import}; add that module to FILES");
+        }
+    }
 }

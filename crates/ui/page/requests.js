@@ -1,0 +1,49 @@
+// Calls `/api`, and keeps the last responses.
+//
+// Tokens stay strings, because a JavaScript number is exact only up to 2^53.
+
+import { SECOND } from './constants.js';
+
+const REQUEST_TIMEOUT = 20 * SECOND;
+const REFUSALS = ['NO_KEY', 'NOT_AUTHENTICATED', 'NOT_ALLOWED', 'FORBIDDEN', 'BAD_FIELD'];
+
+/** The last responses: about the servers, about all resources, and about the selected resource. */
+export const answers = { health: null, list: null, detail: null };
+/** The error of the last request of each kind, or null. */
+export const problems = { health: null, list: null, detail: null };
+/** The servers' time minus the browser's time. */
+export let clockOffset = null;
+
+export const now = () => answers.list?.now_ms ?? Date.now() + clockOffset;
+
+/** Calls the API. Throws an error object with a reason and a message. */
+export async function call(path, body) {
+  const headers = { 'Leasehold-UI': sessionStorage.getItem('key') ?? '1' };
+  // Without TLS or loopback, others on the network could read the bearer token.
+  const bearer = isSecureContext && sessionStorage.getItem('bearer');
+  if (bearer) headers.Authorization = `Bearer ${bearer}`;
+  if (body) headers['Content-Type'] = 'application/json';
+  let response, answer;
+  try {
+    response = await fetch(`/api/${path}`, {
+      method: body ? 'POST' : 'GET', headers, body: JSON.stringify(body), cache: 'no-store',
+      // In an incident, several health checks can each wait for their timeout.
+      signal: AbortSignal.timeout(REQUEST_TIMEOUT * (path === 'health' ? 3 : 1)),
+    });
+    answer = await response.json();
+  } catch {
+    throw { reason: 'UNREACHABLE', message: `No response from ${location.host}.` };
+  }
+  if (!response.ok) throw answer;
+  return answer;
+}
+
+/** Stores a response or an error, unless the viewer has asked for something else meanwhile. */
+export async function load(kind, path, isWanted = () => true) {
+  const [answer, problem] = await call(path).then(found => [found, null], error => [null, error]);
+  if (!isWanted()) return;
+  problems[kind] = problem;
+  // Keep the last response during an outage, because it may explain the outage.
+  if (answer || REFUSALS.includes(problem.reason)) answers[kind] = answer;
+  if (answer?.now_ms) clockOffset = answer.now_ms - Date.now();
+}
