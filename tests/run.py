@@ -1,10 +1,13 @@
 #!/usr/bin/env python3
-"""Builds and runs the slow suites. tests/README.md says what each of them proves.
+"""Builds and runs the slow suites, which tests/suites.py defines.
 
+    tests/run.py store                 what a change to the store needs; tests/README.md explains the subjects:
+                                       core, raft, store, port, cli, clients, deploy and docs
+    tests/run.py --list store          lists these suites with their purposes, and runs nothing
     tests/run.py                       the suites of the gate, with debug builds
     tests/run.py --full                more suites, with release builds
     tests/run.py --long                with new seeds and longer runs, for an unattended machine
-    tests/run.py simulation model      only these suites; one that is not in the gate implies --full
+    tests/run.py simulation model      only these suites; one that is not in the gate implies --full, as a subject does
     tests/run.py --full timed          only one group: cpu-bound, measuring, timed or waiting
 
 It installs the tools of the chosen suites with tests/install. LEASEHOLD_BINARY selects another binary to test.
@@ -22,9 +25,10 @@ import random
 import shlex
 import subprocess
 import sys
+import textwrap
 import time
 
-from suites import BUILDS, GO_DRIVER, JARS, NPM_PACKAGE, WHEEL, groups
+from suites import BUILDS, GO_DRIVER, JARS, NPM_PACKAGE, SUBJECTS, WHEEL, Suite, groups
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 LOGS = ROOT / "target" / "suites"
@@ -106,9 +110,16 @@ def run(suite, command, prefix):
     return failures
 
 
+def describe(suite: Suite) -> str:
+    profile = "gate" if suite.gate or not suite.is_in_profiles else "full" if suite.command else "long"
+    purpose = textwrap.fill(suite.about.purpose, 120, initial_indent="    ", subsequent_indent="    ")
+    return f"{suite.name:<24}{profile:<6}{suite.about.subjects:<46}minutes: {suite.about.minutes}\n{purpose}"
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("suites", nargs="*", metavar="SUITE", help="by default all suites of the profile")
+    parser.add_argument("suites", nargs="*", metavar="NAME", help="subjects, suites or groups; by default all suites of the profile")
+    parser.add_argument("--list", action="store_true", help="run no suite; describe the chosen suites, by default all")
     parser.add_argument("--prepare", action="store_true", help="run no suite; install, and build what does not lock target/debug")
     profiles = parser.add_mutually_exclusive_group()
     profiles.add_argument("--full", action="store_true", help="run the full profile")
@@ -118,27 +129,32 @@ def main():
     )
     options = parser.parse_args()
     names = {suite.name: suite for group in groups(options.seed, "debug").values() for suite in group}
-    is_gate = not (options.full or options.long) and all(names[name].gate for name in options.suites if name in names)
+    subjects = set(options.suites) & set(SUBJECTS)
+    is_gate = not (options.full or options.long or subjects) and all(names[name].gate for name in options.suites if name in names)
     profile = "debug" if is_gate else "release"
     by_group = groups(options.seed, profile)
-    readme = (ROOT / "tests" / "README.md").read_text().replace("**", "")
-    for name in names:
-        if f"\n| {name} |" not in readme:
-            sys.exit(f"tests/run.py: the suite {name} needs a row in tests/README.md")
     for name in options.suites:
-        if name not in names and name not in by_group:
-            sys.exit(f"tests/run.py: there is no suite {name!r}; there are {', '.join(names)}, and the groups {', '.join(by_group)}")
+        if name not in {*names, *by_group, *SUBJECTS}:
+            sys.exit(
+                f"tests/run.py: got {name!r}, expected a subject ({', '.join(SUBJECTS)}), a group ({', '.join(by_group)}), "
+                "or a suite that --list shows"
+            )
 
     def chosen(group):
         for suite in by_group[group]:
             command, other = (suite.long, suite.command) if options.long else (suite.command, suite.long)
-            is_in_profile = suite.gate if is_gate else command
-            if suite.name in options.suites or (is_in_profile and group in (options.suites or by_group)):
+            is_in_profile = suite.is_in_profiles and (suite.gate if is_gate else command)
+            has_subject = command and subjects.intersection(suite.about.subjects.split())
+            if suite.name in options.suites or has_subject or (is_in_profile and group in (options.suites or by_group)):
                 yield suite, command or other
 
     suites = [suite for group in by_group for suite, _ in chosen(group)]
+    if options.list:
+        is_chosen = options.suites or options.full or options.long
+        print("\n".join(map(describe, suites if is_chosen else names.values())))
+        return
     if not suites:
-        sys.exit(f"tests/run.py: the gate has no suite in {', '.join(options.suites)}; add --full or --long")
+        sys.exit(f"tests/run.py: this profile has no suite in {', '.join(options.suites)}; try another: --full or --long")
     LOGS.mkdir(parents=True, exist_ok=True)
     build(suites, profile, options.prepare)
     if options.prepare:
