@@ -2,12 +2,12 @@
 //
 // Clients choose the names of resources and holders, so all text enters the page as text nodes.
 
-export const $ = selector => document.querySelector(selector);
-export const present = children => children.flat(Infinity).filter(Boolean);
+export const $ = (selector) => document.querySelector(selector);
+export const present = (children) => children.flat(Infinity).filter(Boolean);
 
 /** Creates an element from a name such as `p.dim`. A leading object holds the attributes. */
 function build(namespace, name, children) {
-  const [tag, ...classes] = name.split('.');
+  const [tag, ...classes] = name.split(".");
   const node = document.createElementNS(namespace, tag);
   const attributes = children[0]?.constructor === Object ? children.shift() : {};
   for (const [attribute, value] of Object.entries(attributes)) {
@@ -17,16 +17,16 @@ function build(namespace, name, children) {
   node.append(...present(children));
   return node;
 }
-export const html = (name, ...children) => build('http://www.w3.org/1999/xhtml', name, children);
-export const svg = (name, ...children) => build('http://www.w3.org/2000/svg', name, children);
+export const html = (/** @type {string} */ name, ...children) => build("http://www.w3.org/1999/xhtml", name, children);
+export const svg = (/** @type {string} */ name, ...children) => build("http://www.w3.org/2000/svg", name, children);
 export const button = (name, action, attributes, ...children) =>
-  html(`button.${name}`, { 'data-action': action, 'data-key': action, ...attributes }, children);
+  html(`button.${name}`, { "data-action": action, "data-key": action, ...attributes }, children);
 
 /**
  * Gives `parent` these children, but keeps each old node with the same `data-key` or position.
  * So the focus, selected text and scroll positions survive a refresh.
  */
-export function patch(parent, ...children) {
+export function patch(/** @type {Node} */ parent, ...children) {
   const keyOf = (node, index) => `${node.nodeName} ${node.dataset?.key ?? index}`;
   const old = new Map([...parent.childNodes].map((node, index) => [keyOf(node, index), node]));
   const nodes = present(children).map((child, index) => {
@@ -54,8 +54,10 @@ function patchNode(kept, fresh) {
   patch(kept, ...fresh.childNodes);
 }
 
-export const facts = pairs => html('dl.facts', Object.entries(pairs)
-  .map(([title, value]) => value && [html('dt', title), html('dd', value)]));
+export const facts = (pairs) =>
+  html(
+    "dl.facts",
+    Object.entries(pairs).map(([title, value]) => value && [html("dt", title), html("dd", value)]),
+  );
 /** Marks the text between backticks as code. A quoted name in a command may contain backticks. */
-export const withCode = content => content.split(/`((?:'[^']*'|\\.|[^`'\\])*)`/)
-  .map((part, index) => (index % 2 ? html('code', part) : part));
+export const withCode = (content) => content.split(/`((?:'[^']*'|\\.|[^`'\\])*)`/).map((part, index) => (index % 2 ? html("code", part) : part));

@@ -2,37 +2,40 @@
 //
 // Tokens stay strings, because a JavaScript number is exact only up to 2^53.
 
-import { SECOND } from './constants.js';
+import { SECOND } from "./constants.js";
 
 const REQUEST_TIMEOUT = 20 * SECOND;
-const REFUSALS = ['NO_KEY', 'NOT_AUTHENTICATED', 'NOT_ALLOWED', 'FORBIDDEN', 'BAD_FIELD'];
+const REFUSALS = ["NO_KEY", "NOT_AUTHENTICATED", "NOT_ALLOWED", "FORBIDDEN", "BAD_FIELD"];
 
-/** The last responses: about the servers, about all resources, and about the selected resource. */
+/** The last responses: about the servers, about all resources, and about the selected resource. @type {Record<"health" | "list" | "detail", any>} */
 export const answers = { health: null, list: null, detail: null };
-/** The error of the last request of each kind, or null. */
+/** The error of the last request of each kind, or null. @type {Record<"health" | "list" | "detail", any>} */
 export const problems = { health: null, list: null, detail: null };
-/** The servers' time minus the browser's time. */
+/** The servers' time minus the browser's time. @type {number | null} */
 export let clockOffset = null;
 
-export const now = () => answers.list?.now_ms ?? Date.now() + clockOffset;
+export const now = () => answers.list?.now_ms ?? Date.now() + (clockOffset ?? 0);
 
-/** Calls the API. Throws an error object with a reason and a message. */
+/** Calls the API. Throws an error object with a reason and a message. @param {string} path @param {object} [body] */
 export async function call(path, body) {
-  const headers = { 'Leasehold-UI': sessionStorage.getItem('key') ?? '1' };
+  const headers = { "Leasehold-UI": sessionStorage.getItem("key") ?? "1" };
   // Without TLS or loopback, others on the network could read the bearer token.
-  const bearer = isSecureContext && sessionStorage.getItem('bearer');
+  const bearer = isSecureContext && sessionStorage.getItem("bearer");
   if (bearer) headers.Authorization = `Bearer ${bearer}`;
-  if (body) headers['Content-Type'] = 'application/json';
+  if (body) headers["Content-Type"] = "application/json";
   let response, answer;
   try {
     response = await fetch(`/api/${path}`, {
-      method: body ? 'POST' : 'GET', headers, body: JSON.stringify(body), cache: 'no-store',
+      method: body ? "POST" : "GET",
+      headers,
+      body: JSON.stringify(body),
+      cache: "no-store",
       // In an incident, several health checks can each wait for their timeout.
-      signal: AbortSignal.timeout(REQUEST_TIMEOUT * (path === 'health' ? 3 : 1)),
+      signal: AbortSignal.timeout(REQUEST_TIMEOUT * (path === "health" ? 3 : 1)),
     });
     answer = await response.json();
   } catch {
-    throw { reason: 'UNREACHABLE', message: `No response from ${location.host}.` };
+    throw { reason: "UNREACHABLE", message: `No response from ${location.host}.` };
   }
   if (!response.ok) throw answer;
   return answer;
@@ -40,7 +43,10 @@ export async function call(path, body) {
 
 /** Stores a response or an error, unless the viewer has asked for something else meanwhile. */
 export async function load(kind, path, isWanted = () => true) {
-  const [answer, problem] = await call(path).then(found => [found, null], error => [null, error]);
+  const [answer, problem] = await call(path).then(
+    (found) => [found, null],
+    (error) => [null, error],
+  );
   if (!isWanted()) return;
   problems[kind] = problem;
   // Keep the last response during an outage, because it may explain the outage.

@@ -1,30 +1,38 @@
 // Turns a response into one row for each resource.
 
-import { present } from './elements.js';
-import { clock, colorOf, count, number, span, splitName } from './formats.js';
-import { answers, now, problems } from './requests.js';
-import { matchesSearch, timeWindow, view } from './view.js';
+import { present } from "./elements.js";
+import { clock, colorOf, count, number, span, splitName } from "./formats.js";
+import { answers, now, problems } from "./requests.js";
+import { matchesSearch, timeWindow, view } from "./view.js";
 
-export const isLost = claim => ['expired', 'revoked', 'forced'].includes(claim.state);
-export const wasTaken = claim => claim.state === 'revoked' || claim.state === 'forced';
+export const isLost = (claim) => ["expired", "revoked", "forced"].includes(claim.state);
+export const wasTaken = (claim) => claim.state === "revoked" || claim.state === "forced";
 export const isOutdated = () => !answers.list?.has_leader || Boolean(problems.list);
-export const isLate = lease =>
-  lease.state === 'held' && !isOutdated() && lease.end_ms - now() < lease.ttl_ms / 3;
-export const endOf = lease => (lease.state === 'held' ? Math.max(now(), lease.since_ms) : lease.end_ms);
-export const heldAt = (row, time) =>
-  row.leases.filter(lease => lease.since_ms <= time && time < endOf(lease));
-export const urgency = row => 2 * Math.sign(row.refusals.length) + Math.sign(row.lost.length);
-const emptyRow = name => ({
-  name, leases: [], held: [], lost: [], waiting: [], delays: [], refusals: [],
-  holders: 0, queueLength: 0, mayForce: false, kind: '', slots: 0, slotMap: null, shares: [],
+export const isLate = (lease) => lease.state === "held" && !isOutdated() && lease.end_ms - now() < lease.ttl_ms / 3;
+export const endOf = (lease) => (lease.state === "held" ? Math.max(now(), lease.since_ms) : lease.end_ms);
+export const heldAt = (row, time) => row.leases.filter((lease) => lease.since_ms <= time && time < endOf(lease));
+export const urgency = (row) => 2 * Math.sign(row.refusals.length) + Math.sign(row.lost.length);
+const emptyRow = (name) => ({
+  name,
+  leases: [],
+  held: [],
+  lost: [],
+  waiting: [],
+  delays: [],
+  refusals: [],
+  holders: 0,
+  queueLength: 0,
+  mayForce: false,
+  kind: "",
+  slots: 0,
+  slotMap: null,
+  shares: [],
   workers: 0,
 });
 /** Whether the response omits leases. With many holders, it has only the oldest leases. */
-export const lacksLeases = row => row.holders > row.held.length;
-export const shareOf = (row, slot) =>
-  row.shares.find(({ runs }) => runs.some(({ first, last }) => first <= slot && slot <= last));
-export const searchedSlot = row =>
-  (splitName(view.prefix).resource === row.name ? splitName(view.prefix).slot : null);
+export const lacksLeases = (row) => row.holders > row.held.length;
+export const shareOf = (row, slot) => row.shares.find(({ runs }) => runs.some(({ first, last }) => first <= slot && slot <= last));
+export const searchedSlot = (row) => (splitName(view.prefix).resource === row.name ? splitName(view.prefix).slot : null);
 
 /**
  * Divides all slots into shares: one for each holder, one for unowned slots, and one for slots not
@@ -38,11 +46,10 @@ function sharesOf({ slots, holders, complete_below }) {
     if (to.runs.at(-1)?.last === first - 1) to.runs.at(-1).last = last;
     else to.runs.push({ first, last });
   };
-  const held = holders.map(({ holder }) => holder || 'unnamed')
-    .map(name => share(name, colorOf(name), { isHeld: true }));
-  const unowned = share('no owner', 'warning', { isUnowned: true });
-  const unknown = share('not loaded', 'neutral');
-  const owned = holders.flatMap((holder, index) => holder.slots.map(slot => [slot, held[index]]));
+  const held = holders.map(({ holder }) => holder || "unnamed").map((name) => share(name, colorOf(name), { isHeld: true }));
+  const unowned = share("no owner", "warning", { isUnowned: true });
+  const unknown = share("not loaded", "neutral");
+  const owned = holders.flatMap((holder, index) => holder.slots.map((slot) => [slot, held[index]]));
   let next = 0;
   for (const [slot, owner] of [...owned.sort(([a], [b]) => a - b), [slots]]) {
     add(unowned, next, Math.min(slot, complete_below) - 1);
@@ -57,24 +64,25 @@ function sharesOf({ slots, holders, complete_below }) {
 export function rowsOf(answer) {
   const { from, to } = timeWindow();
   const rows = new Map();
-  const rowOf = name => rows.get(name) ?? rows.set(name, emptyRow(name)).get(name);
+  const rowOf = (name) => rows.get(name) ?? rows.set(name, emptyRow(name)).get(name);
   for (const summary of answer?.resources ?? []) {
     const { resource, holders, queue_length, may_force, slot_map, workers } = summary;
-    Object.assign(rowOf(resource),
+    Object.assign(
+      rowOf(resource),
       { holders, workers, queueLength: queue_length, mayForce: may_force },
-      slot_map && { slotMap: slot_map, shares: sharesOf(slot_map) });
+      slot_map && { slotMap: slot_map, shares: sharesOf(slot_map) },
+    );
   }
   for (const claim of answer?.claims ?? []) {
-    const living = { held: 'held', waiting: 'waiting', lock_delay: 'delays' }[claim.state];
-    const isShown = (!living || living === 'held') && claim.since_ms <= to
-      && endOf(claim) + (claim.lock_delay_ms ?? 0) >= from;
+    const living = { held: "held", waiting: "waiting", lock_delay: "delays" }[claim.state];
+    const isShown = (!living || living === "held") && claim.since_ms <= to && endOf(claim) + (claim.lock_delay_ms ?? 0) >= from;
     if (!living && !isShown) continue;
     const row = rowOf(claim.resource);
-    claim.holder ||= 'unnamed';
+    claim.holder ||= "unnamed";
     if (living) row[living].push(claim);
     if (isShown) row.leases.push(claim);
     if (isLost(claim)) row.lost.push(claim);
-    if (living !== 'waiting') Object.assign(row, { kind: claim.kind, slots: claim.slots });
+    if (living !== "waiting") Object.assign(row, { kind: claim.kind, slots: claim.slots });
   }
   for (const refusal of answer?.refusals ?? []) {
     if (refusal.time_ms < from || (view.at && refusal.time_ms > to)) continue;
@@ -100,7 +108,7 @@ export function foldWorkers(rows) {
     const group = name.slice(0, -suffix.length);
     if (!name.endsWith(suffix) || !matchesSearch(group)) continue;
     const isLive = /^shards=\d/.test(held[0]?.note);
-    if (!isLive && rows.get(group)?.kind !== 'slot') continue;
+    if (!isLive && rows.get(group)?.kind !== "slot") continue;
     rows.delete(name);
     // The response has live workers only if no shard has an owner.
     if (isLive && !rows.has(group)) rows.set(group, emptyRow(group));
@@ -111,31 +119,29 @@ export function foldWorkers(rows) {
 
 /** The line below the name of a resource. */
 export function summaryOf(row) {
-  if (row.lacksClaims) return 'select it to see its holder';
+  if (row.lacksClaims) return "select it to see its holder";
   if (view.at) {
     const then = heldAt(row, view.at);
     if (lacksLeases(row)) return `${number(then.length)}+ holders at ${clock(view.at)}`;
     const isKnown = view.at >= (row.answer ?? answers.list).since_ms;
-    const single = then[0]?.holder ?? (isKnown ? 'free' : 'unknown');
-    return `${then.length > 1 ? count(then.length, 'holder') : single} at ${clock(view.at)}`;
+    const single = then[0]?.holder ?? (isKnown ? "free" : "unknown");
+    return `${then.length > 1 ? count(then.length, "holder") : single} at ${clock(view.at)}`;
   }
   const [lease] = row.held;
-  let state = row.leases.length ? 'free' : 'no lease in this range';
-  if (lease?.kind === 'slot') state = `${number(row.holders)} of ${count(lease.slots, 'slot')}`;
-  else if (lease) state = lease.kind === 'shared' ? count(row.holders, 'reader') : lease.holder;
+  let state = row.leases.length ? "free" : "no lease in this range";
+  if (lease?.kind === "slot") state = `${number(row.holders)} of ${count(lease.slots, "slot")}`;
+  else if (lease) state = lease.kind === "shared" ? count(row.holders, "reader") : lease.holder;
   else if (row.delays.length) state = `closed for another ${span(row.delays[0].end_ms - now())}`;
-  else if (row.holders) state = count(row.holders, 'holder');
+  else if (row.holders) state = count(row.holders, "holder");
   const slot = searchedSlot(row);
   if (slot !== null && row.slotMap) {
-    const { name, isHeld } = shareOf(row, slot) ?? { name: 'no such slot' };
-    state = `#${slot}: ${isHeld ? 'held by ' : ''}${name}`;
+    const { name, isHeld } = shareOf(row, slot) ?? { name: "no such slot" };
+    state = `#${slot}: ${isHeld ? "held by " : ""}${name}`;
   }
-  const detail = row.queueLength ? `${number(row.queueLength)} waiting`
-    : !lacksLeases(row) && row.leases.length > row.held.length + 3
-      && count(row.leases.length, 'lease');
-  return present([isOutdated() && 'outdated', state,
-    row.workers && count(row.workers, 'worker'), detail]).join(' · ');
+  const detail = row.queueLength
+    ? `${number(row.queueLength)} waiting`
+    : !lacksLeases(row) && row.leases.length > row.held.length + 3 && count(row.leases.length, "lease");
+  return present([isOutdated() && "outdated", state, row.workers && count(row.workers, "worker"), detail]).join(" · ");
 }
 
-export const selectedRow = () => rowsOf(answers.detail ?? answers.list).get(view.resource)
-  ?? emptyRow(view.resource);
+export const selectedRow = () => rowsOf(answers.detail ?? answers.list).get(view.resource) ?? emptyRow(view.resource);

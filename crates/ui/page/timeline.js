@@ -1,140 +1,194 @@
 // The timeline, with its toolbar, notices and messages.
 
-import { drawAxis, drawLeaders, gapsOf, makeScale } from './axis.js';
-import { RANGES, ROWS_MAX, SLOT_LANES_MAX } from './constants.js';
-import { drawResource, drawShares } from './drawing.js';
-import { $, button, html, patch, present, withCode } from './elements.js';
-import { count, moment, number, sentence, span } from './formats.js';
-import { acceptsToken } from './health.js';
-import { answers, problems } from './requests.js';
-import { summaryOf, urgency } from './resources.js';
-import { FILTERS, timeWindow, view } from './view.js';
+import { drawAxis, drawLeaders, gapsOf, makeScale } from "./axis.js";
+import { RANGES, ROWS_MAX, SLOT_LANES_MAX } from "./constants.js";
+import { drawResource, drawShares } from "./drawing.js";
+import { $, button, html, patch, present, withCode } from "./elements.js";
+import { count, moment, number, sentence, span } from "./formats.js";
+import { acceptsToken } from "./health.js";
+import { answers, problems } from "./requests.js";
+import { summaryOf, urgency } from "./resources.js";
+import { FILTERS, timeWindow, view } from "./view.js";
 
-const message = (title, ...parts) => html('div.message', html('h2', title),
-  present(parts).map(part => (part instanceof Node ? part : html('p', part))));
+const message = (title, ...parts) =>
+  html(
+    "div.message",
+    html("h2", title),
+    present(parts).map((part) => (part instanceof Node ? part : html("p", part))),
+  );
 
 /** Explains why the timeline cannot be shown. */
 function problemMessage({ reason, message: cause }) {
-  const signIn = acceptsToken() && (isSecureContext
-    ? button('', 'signIn', {}, 'Sign in')
-    : 'This page sends a bearer token only over TLS or loopback. Forward its port to localhost, '
-      + 'or start leasehold ui with --ui-cert and --ui-key.');
+  const signIn =
+    acceptsToken() &&
+    (isSecureContext
+      ? button("", "signIn", {}, "Sign in")
+      : "This page sends a bearer token only over TLS or loopback. Forward its port to localhost, or start leasehold ui with --ui-cert and --ui-key.");
   switch (reason) {
-    case 'NO_KEY':
-      return message('This tab needs the key', 'Paste the full URL that leasehold ui has '
-        + 'printed, with the part after #key=. Each start generates a new key.',
-      acceptsToken() && 'A bearer token replaces the key only if each node has an access file.');
-    case 'NOT_AUTHENTICATED':
-      return message('Sign in to see the leases', html('p', withCode(sentence(cause))), signIn);
-    case 'NOT_ALLOWED':
-      if (signIn && !sessionStorage.getItem('bearer')) {
-        return message('Sign in to see the leases', 'This needs a bearer token.', signIn);
+    case "NO_KEY":
+      return message(
+        "This tab needs the key",
+        "Paste the full URL that leasehold ui has printed, with the part after #key=. Each start generates a new key.",
+        acceptsToken() && "A bearer token replaces the key only if each node has an access file.",
+      );
+    case "NOT_AUTHENTICATED":
+      return message("Sign in to see the leases", html("p", withCode(sentence(cause))), signIn);
+    case "NOT_ALLOWED":
+      if (signIn && !sessionStorage.getItem("bearer")) {
+        return message("Sign in to see the leases", "This needs a bearer token.", signIn);
       }
-      return message('You need the “inspect” permission',
+      return message(
+        "You need the “inspect” permission",
         `You may not see all resources${view.prefix && ` that begin with “${view.prefix}”`}.`,
-        'Type a narrower prefix that your rule covers. Or ask an operator for a rule in the access '
-        + 'file.', signIn);
-    case 'UNREACHABLE':
-      return message('No connection', cause, 'Check that leasehold ui still runs.');
-    case 'OTHER_CLUSTER':
-      return message('Another cluster answers', sentence(cause));
-    case 'BAD_FIELD': case 'FORBIDDEN':
-      return message('The request was refused', sentence(cause));
+        "Type a narrower prefix that your rule covers. Or ask an operator for a rule in the access file.",
+        signIn,
+      );
+    case "UNREACHABLE":
+      return message("No connection", cause, "Check that leasehold ui still runs.");
+    case "OTHER_CLUSTER":
+      return message("Another cluster answers", sentence(cause));
+    case "BAD_FIELD":
+    case "FORBIDDEN":
+      return message("The request was refused", sentence(cause));
     default:
-      return message('The cluster does not answer', sentence(cause),
-        'The page retries every second. This command checks each server:',
-        html('pre', 'leasehold doctor'));
+      return message(
+        "The cluster does not answer",
+        sentence(cause),
+        "The page retries every second. This command checks each server:",
+        html("pre", "leasehold doctor"),
+      );
   }
 }
 
 /** Offers the next longer range, because an incident is often older than the visible range. */
 export function widenButton() {
   const { from, range } = timeWindow();
-  const longer = from > answers.list?.since_ms && RANGES.find(ms => ms > range);
-  return longer && button('widen', 'range', { 'data-value': longer }, `Show ${span(longer)}`);
+  const longer = from > answers.list?.since_ms && RANGES.find((ms) => ms > range);
+  return longer && button("widen", "range", { "data-value": longer }, `Show ${span(longer)}`);
 }
 
 /** The content below the rows: why there are none, or that some are left out. */
 function stateMessage(shown, found) {
   const { list } = answers;
-  if (!list) return problems.list ? problemMessage(problems.list) : message('Loading…');
+  if (!list) return problems.list ? problemMessage(problems.list) : message("Loading…");
   if (found > shown || list.more_resources) {
     const total = answers.health?.claims;
-    return html('p.more', total > ROWS_MAX && `The cluster has ${count(total, 'claim')}. `,
-      `The page shows at most ${ROWS_MAX} resources. Type a prefix to narrow the list.`);
+    return html(
+      "p.more",
+      total > ROWS_MAX && `The cluster has ${count(total, "claim")}. `,
+      `The page shows at most ${ROWS_MAX} resources. Type a prefix to narrow the list.`,
+    );
   }
   if (shown) return null;
-  if (view.filter !== 'all' || view.prefix || view.at) {
-    return message('No resource matches', 'Try a shorter prefix, another filter or range.',
-      widenButton());
+  if (view.filter !== "all" || view.prefix || view.at) {
+    return message("No resource matches", "Try a shorter prefix, another filter or range.", widenButton());
   }
-  return message('No leases', 'No client holds a lease, and none has ended in this range. '
-    + 'Try this:', html('pre', 'leasehold lock jobs/report -- sleep 20'), widenButton());
+  return message(
+    "No leases",
+    "No client holds a lease, and none has ended in this range. Try this:",
+    html("pre", "leasehold lock jobs/report -- sleep 20"),
+    widenButton(),
+  );
 }
 
 function notices(scale) {
   const { list } = answers;
   if (!list) return [];
   const last = list.leaders.at(-1);
-  const outage = last?.name === '' ? ` since ${moment(last.from_ms)}` : '';
-  const notice = (tone, title, rest) => html(`p.${tone}`, title && html('b', title, ' '), rest);
+  const outage = last?.name === "" ? ` since ${moment(last.from_ms)}` : "";
+  const notice = (tone, title, rest) => html(`p.${tone}`, title && html("b", title, " "), rest);
   return [
-    problems.list ? notice('failure', `Outdated since ${moment(list.now_ms)}.`,
-      `${sentence(problems.list.message)} The page retries every second.`)
-      : !list.has_leader && notice('warning', `The cluster has no leader${outage}.`,
-        'The history is still correct, but holders and queues may be outdated.'),
-    list.more_leases && notice('neutral', '', `This range has too many leases, so some that ended `
-      + `before ${moment(list.since_ms)} are left out. Type a prefix, or choose a shorter range.`),
-    gapsOf(list, scale).filter(gap => gap.from_ms).slice(-2).map(gap => notice('neutral', '',
-      `The history is uncertain from ${moment(gap.from_ms)} to ${moment(gap.to_ms)}. `
-      + (gap.leases_missing ? 'Leases may be missing.'
-        : 'The node was down or paused, so these times are estimates, and may be late.'))),
-    list.notes.map(note => notice('neutral', '', sentence(note))),
+    problems.list
+      ? notice("failure", `Outdated since ${moment(list.now_ms)}.`, `${sentence(problems.list.message)} The page retries every second.`)
+      : !list.has_leader &&
+        notice("warning", `The cluster has no leader${outage}.`, "The history is still correct, but holders and queues may be outdated."),
+    list.more_leases &&
+      notice(
+        "neutral",
+        "",
+        `This range has too many leases, so some that ended before ${moment(list.since_ms)} are left out. Type a prefix, or choose a shorter range.`,
+      ),
+    gapsOf(list, scale)
+      .filter((gap) => gap.from_ms)
+      .slice(-2)
+      .map((gap) =>
+        notice(
+          "neutral",
+          "",
+          `The history is uncertain from ${moment(gap.from_ms)} to ${moment(gap.to_ms)}. ` +
+            (gap.leases_missing ? "Leases may be missing." : "The node was down or paused, so these times are estimates, and may be late."),
+        ),
+      ),
+    list.notes.map((note) => notice("neutral", "", sentence(note))),
   ];
 }
 
 export function renderToolbar(rows) {
   const { range } = timeWindow();
-  const choice = (action, value, isPressed, ...content) => button('', action,
-    { 'data-key': value, 'data-value': value, 'aria-pressed': isPressed }, content);
-  patch($('#filters'), Object.entries(FILTERS).map(([name, { title, tone, accepts }]) => {
-    const found = tone && rows.filter(accepts).length;
-    return choice('filter', name, view.filter === name, title,
-      found && html(`b.${tone}`, number(found)));
-  }));
-  patch($('#ranges'), RANGES.map(ms => choice('range', ms, ms === range, span(ms))),
-    button('', 'askTime', {}, 'Go to…'));
+  const choice = (action, value, isPressed, ...content) =>
+    button("", action, { "data-key": value, "data-value": value, "aria-pressed": isPressed }, content);
+  patch(
+    $("#filters"),
+    Object.entries(FILTERS).map(([name, { title, tone, accepts }]) => {
+      const found = tone && rows.filter(accepts).length;
+      return choice("filter", name, view.filter === name, title, found && html(`b.${tone}`, number(found)));
+    }),
+  );
+  patch(
+    $("#ranges"),
+    RANGES.map((ms) => choice("range", ms, ms === range, span(ms))),
+    button("", "askTime", {}, "Go to…"),
+  );
   const isLive = !view.at && !problems.list;
-  patch($('#live'), button(`line.${isLive ? 'ok' : 'neutral'}`, 'live', {}, html('i.dot'),
-    view.at ? 'Back to now' : 'Live'));
+  patch($("#live"), button(`line.${isLive ? "ok" : "neutral"}`, "live", {}, html("i.dot"), view.at ? "Back to now" : "Live"));
 }
 
 /** Elides the middle of a long name, because names often differ only at their end. */
-const nameOf = ({ name }) => html('code', { title: name },
-  html('span.clip', [...name].slice(0, -10).join('')), html('span', [...name].slice(-10).join('')));
+const nameOf = ({ name }) =>
+  html("code", { title: name }, html("span.clip", [...name].slice(0, -10).join("")), html("span", [...name].slice(-10).join("")));
 
 export function renderTimeline(rows) {
   const { list } = answers;
   const scale = makeScale();
   const found = list ? rows.filter(FILTERS[view.filter].accepts) : [];
-  const rank = row => (row.name === view.resource ? 4 : urgency(row));
+  const rank = (row) => (row.name === view.resource ? 4 : urgency(row));
   const byName = (a, b) => (a.name < b.name ? -1 : 1);
   const shown = found.sort((a, b) => rank(b) - rank(a) || byName(a, b)).slice(0, ROWS_MAX);
   // Only one row is a tab stop. The arrow keys reach the others.
-  const stop = [document.activeElement.dataset.key, view.resource]
-    .find(name => shown.some(row => row.name === name));
-  patch($('#notices'), notices(scale));
-  patch($('#axis'), list && [drawAxis(scale), drawLeaders(scale)]);
-  patch($('#rows'), shown.sort(byName).map((row, index) => html('div.row', {
-    role: 'option', 'data-key': row.name, 'data-action': 'select', 'data-value': row.name,
-    'aria-selected': row.name === view.resource, 'aria-label': `${row.name}: ${summaryOf(row)}`,
-    tabindex: (stop ? row.name === stop : index === 0) ? 0 : -1,
-  }, html('div.label', nameOf(row), html('div.dim.clip', summaryOf(row))),
-  html('div.drawings', !view.at && row.slotMap?.slots > SLOT_LANES_MAX && drawShares(row, scale),
-    drawResource(row, scale, row.name === view.resource)))));
-  patch($('#state'), stateMessage(shown.length, found.length));
-  patch($('#reach'), list && [
-    `The history reaches back to ${moment(list.since_ms)} (from ${list.source})`,
-    list.refusals_since_ms > Math.max(list.since_ms, scale.from)
-      && `, refused writes since ${moment(list.refusals_since_ms)}`]);
+  const stop = [document.activeElement?.getAttribute("data-key"), view.resource].find((name) => shown.some((row) => row.name === name));
+  patch($("#notices"), notices(scale));
+  patch($("#axis"), list && [drawAxis(scale), drawLeaders(scale)]);
+  patch(
+    $("#rows"),
+    shown
+      .sort(byName)
+      .map((row, index) =>
+        html(
+          "div.row",
+          {
+            role: "option",
+            "data-key": row.name,
+            "data-action": "select",
+            "data-value": row.name,
+            "aria-selected": row.name === view.resource,
+            "aria-label": `${row.name}: ${summaryOf(row)}`,
+            tabindex: (stop ? row.name === stop : index === 0) ? 0 : -1,
+          },
+          html("div.label", nameOf(row), html("div.dim.clip", summaryOf(row))),
+          html(
+            "div.drawings",
+            !view.at && row.slotMap?.slots > SLOT_LANES_MAX && drawShares(row, scale),
+            drawResource(row, scale, row.name === view.resource),
+          ),
+        ),
+      ),
+  );
+  patch($("#state"), stateMessage(shown.length, found.length));
+  patch(
+    $("#reach"),
+    list && [
+      `The history reaches back to ${moment(list.since_ms)} (from ${list.source})`,
+      list.refusals_since_ms > Math.max(list.since_ms, scale.from) && `, refused writes since ${moment(list.refusals_since_ms)}`,
+    ],
+  );
 }
