@@ -25,7 +25,17 @@ def classpath(module_directory):
     examples = [module_directory / "PaymentService.java", module_directory / "Hello.java"]
     for example in examples:
         example.write_text(block(GUIDE, f"// {example.name}"))
-    run("javac", "-classpath", ":".join(map(str, jars)), "-d", module_directory, *examples, *Path(__file__).parent.glob("jdbc/*.java"))
+    run(
+        "javac",
+        "-Xlint:all,-classfile,-path",
+        "-Werror",
+        "-classpath",
+        ":".join(map(str, jars)),
+        "-d",
+        module_directory,
+        *examples,
+        *Path(__file__).parent.glob("jdbc/*.java"),
+    )
     return [module_directory, *jars]
 
 

@@ -28,7 +28,7 @@ def java(name, classpath, *options):
 @pytest.fixture(scope="module")
 def classes(module_directory):
     classpath = ":".join(map(str, library() + SPRING + TOMCAT))
-    run("javac", "-classpath", classpath, "-d", module_directory, *Path(__file__).parent.glob("*.java"))
+    run("javac", "-Xlint:all,-classfile,-path", "-Werror", "-classpath", classpath, "-d", module_directory, *Path(__file__).parent.glob("*.java"))
     return module_directory
 
 
