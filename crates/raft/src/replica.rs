@@ -12,13 +12,13 @@ use openraft_rt::{AsyncRuntime, Instant};
 
 use crate::config::Member;
 use crate::config::timing::Timing;
+use crate::leadership::quorum_gate::QuorumGate;
 use crate::library::types::{MemberRecord, Metrics, Types, Vote, VoteRequest};
 use crate::log::store::LogReader;
 use crate::peer::calls::Peers;
 use crate::peer::directory::Directory;
 use crate::peer::latency::{Latencies, Priority};
 use crate::peer::leader_view::{LeaderView, LeaderWatch};
-use crate::peer::quorum_gate::QuorumGate;
 use crate::peer::transport::{Lane, PeerFault, rpc};
 use crate::state_machine::StateMachine;
 use crate::state_machine::progress::Progress;

@@ -21,11 +21,11 @@ use std::time::Duration;
 use leasehold_types::NodeId;
 use openraft_rt::Instant;
 
+use super::quorum_gate::Majority;
 use crate::config::timing::Timing;
 use crate::library::types::{LogId, StoredMembership, Vote};
 use crate::peer::failure_detector::LastContactTimer;
 use crate::peer::latency::Priority;
-use crate::peer::quorum_gate::Majority;
 
 /// The duration of an election, as a multiple of the latency: two vote writes and three messages.
 const LATENCIES_PER_ELECTION: u32 = 4;

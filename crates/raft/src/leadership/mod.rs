@@ -7,3 +7,4 @@ pub(crate) mod election;
 #[cfg(test)]
 mod model;
 pub(crate) mod prober;
+pub(crate) mod quorum_gate;

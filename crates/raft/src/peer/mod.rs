@@ -14,6 +14,5 @@ pub(crate) mod leader_view;
 pub(crate) mod network;
 mod pacer;
 mod piggyback;
-pub(crate) mod quorum_gate;
 pub(crate) mod rollback;
 pub mod transport;

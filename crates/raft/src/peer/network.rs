@@ -27,10 +27,10 @@ use super::directory::Directory;
 use super::latency::Latencies;
 use super::pacer::{Pacer, pace, yield_before_duplicate};
 use super::piggyback::piggyback;
-use super::quorum_gate::QuorumGate;
 use super::transport::{Lane, Messages, PeerFault, Replies, Rpc, rpc};
 use crate::config::Member;
 use crate::config::timing::Timing;
+use crate::leadership::quorum_gate::QuorumGate;
 use crate::library::types::{
     AppendRequest, AppendResult, MemberRecord, Types, Vote, VoteRequest, VoteResponse,
 };

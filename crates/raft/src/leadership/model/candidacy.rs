@@ -12,10 +12,10 @@ use proptest::sample::select;
 use super::{ELECTION_MAX, ELECTION_MIN, OWN, TICK, VOTERS, Voters, log_id, members, ms};
 use crate::config::timing::Timing;
 use crate::leadership::candidacy::{Action, Candidacy, Event, Observation};
+use crate::leadership::quorum_gate::Majority;
 use crate::library::types::Vote;
 use crate::peer::failure_detector::LeaderDetector;
 use crate::peer::latency::Priority;
-use crate::peer::quorum_gate::Majority;
 
 /// The term and index of the node's last log entry.
 const OWN_LOG: (u64, u64) = (2, 5);

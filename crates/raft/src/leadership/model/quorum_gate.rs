@@ -15,8 +15,8 @@ use super::{
     ELECTION_MAX, OWN, PEERS, QUORUM_TIMEOUT, TICK, VOTERS, Voters, is_quorum, log_id, members, ms,
 };
 use crate::config::timing::Timing;
+use crate::leadership::quorum_gate::{Majority, QuorumGate};
 use crate::library::types::Metrics;
-use crate::peer::quorum_gate::{Majority, QuorumGate};
 
 const LAST_INDEX: u64 = 7;
 

@@ -21,9 +21,9 @@ use openraft::ServerState;
 use openraft_rt::{AsyncRuntime, Instant};
 use parking_lot::Mutex;
 
-use super::failure_detector::LastContactTimer;
 use crate::config::timing::Timing;
 use crate::library::types::Metrics;
+use crate::peer::failure_detector::LastContactTimer;
 
 /// Measures how long the leader has had no responses from a majority, and decides whether it may
 /// send. It reads no clock.
