@@ -8,10 +8,10 @@ use std::time::Duration;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_types::{BadField, NodeId, RequestId};
 
-pub use crate::lease::claim::{ClaimEvent, Settings};
-pub use crate::lease::claims::{ClaimKey, Claims};
-pub use crate::lease::message::{Command, PushedGrant, Reply};
-use crate::lease::wire;
+pub use crate::lease::rules::claim::{ClaimEvent, Settings};
+pub use crate::lease::rules::claims::{ClaimKey, Claims};
+pub use crate::lease::rules::message::{Command, PushedGrant, Reply};
+use crate::lease::session::wire;
 pub use crate::transport::timeouts::Timeouts;
 
 /// A message that a node sent on the Session stream.

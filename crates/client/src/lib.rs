@@ -161,15 +161,15 @@ mod transport;
 pub use config::ClientConfig;
 pub use error::{Error, Loss, LostReason, WaitOver};
 pub use grant::Grant;
-pub use lease::acquire::AcquireBuilder;
-pub use lease::client::Client;
-pub use lease::guard::LeaseGuard;
-pub use lease::monitor::Stats;
-pub use lease::unary::{
+pub use lease::handles::acquire::AcquireBuilder;
+pub use lease::handles::client::Client;
+pub use lease::handles::guard::LeaseGuard;
+pub use lease::handles::unary::{
     CancelResult, LeaseStatus, Listing, ReleaseResult, ResourceStatus, WaitingStatus,
 };
-pub use lease::validity::LeaseState;
-pub use lease::watch::{Watch, WatchEvent, WatchEventKind};
+pub use lease::handles::watch::{Watch, WatchEvent, WatchEventKind};
+pub use lease::monitor::Stats;
+pub use lease::rules::validity::LeaseState;
 pub use leasehold_net::{Connector, LoadError, TcpConnector, TlsConnector, TlsFiles};
 pub use recipes::acquire_all::LeaseSet;
 pub use recipes::election::{Campaign, Leader, Leadership, Observer};

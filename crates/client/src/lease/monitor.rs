@@ -14,12 +14,12 @@ use leasehold_types::{Address, FencingToken, ResourceName};
 use parking_lot::Mutex;
 
 use crate::error::{Loss, LostReason};
-use crate::lease::claims::ClaimKey;
-use crate::lease::validity::Moment;
+use crate::lease::rules::claims::ClaimKey;
+use crate::lease::rules::validity::Moment;
 
 /// The process counts as paused if the background task has not run for this long. While there are
 /// leases, the task runs at least once per
-/// [`CLOCK_POLL_INTERVAL`](super::held::CLOCK_POLL_INTERVAL).
+/// [`CLOCK_POLL_INTERVAL`](super::session::held::CLOCK_POLL_INTERVAL).
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 /// A shorter pause is reported only if there is no error, because a busy machine has many of them.
 const LONG_PAUSE_MIN: Duration = Duration::from_millis(500);

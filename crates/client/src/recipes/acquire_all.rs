@@ -11,9 +11,9 @@ use leasehold_types::{BadField, ResourceName};
 use tokio::time::Instant;
 
 use crate::error::{Error, Loss};
-use crate::lease::acquire::AcquireBuilder;
-use crate::lease::client::Client;
-use crate::lease::guard::LeaseGuard;
+use crate::lease::handles::acquire::AcquireBuilder;
+use crate::lease::handles::client::Client;
+use crate::lease::handles::guard::LeaseGuard;
 
 impl Client {
     /// Requests leases on all `resources`. The wait limit and the request timeout apply to all of

@@ -9,10 +9,10 @@ use futures_util::future::BoxFuture;
 use leasehold_types::{ClaimState, Fault, FencingToken, Holder, LeaseKind, Note, resource_of_slot};
 
 use crate::error::Error;
-use crate::lease::acquire::AcquireBuilder;
-use crate::lease::client::Client;
-use crate::lease::guard::LeaseGuard;
-use crate::lease::watch::{OnOutage, Watch, WatchEvent, WatchEventKind};
+use crate::lease::handles::acquire::AcquireBuilder;
+use crate::lease::handles::client::Client;
+use crate::lease::handles::guard::LeaseGuard;
+use crate::lease::handles::watch::{OnOutage, Watch, WatchEvent, WatchEventKind};
 
 /// How long an observer pauses before it reads the election again.
 const PAUSE: Duration = Duration::from_millis(100);

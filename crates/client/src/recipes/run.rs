@@ -1,9 +1,9 @@
 //! Runs work under a lease, and cancels it at the stop notice.
 
 use crate::error::Error;
-use crate::lease::acquire::AcquireBuilder;
-use crate::lease::guard::LeaseGuard;
-use crate::lease::nesting::as_work_of;
+use crate::lease::handles::acquire::AcquireBuilder;
+use crate::lease::handles::guard::LeaseGuard;
+use crate::lease::handles::nesting::as_work_of;
 
 impl AcquireBuilder {
     /// Acquires the lease, runs `work` under it, and ends it. At a

@@ -6,10 +6,10 @@ use std::time::Duration;
 use leasehold_types::{AccessRefusal, ClaimState, LeaseKind};
 
 use crate::error::{Error, Loss, LostReason};
-use crate::lease::client::Client;
-use crate::lease::guard::{LeaseGuard, LossReporter};
-use crate::lease::held::HeldLease;
-use crate::lease::unary::Listing;
+use crate::lease::handles::client::Client;
+use crate::lease::handles::guard::{LeaseGuard, LossReporter};
+use crate::lease::handles::unary::Listing;
+use crate::lease::session::held::HeldLease;
 use crate::sql::json::{Quoted, parse_strings};
 
 /// The longest listing for a prune. The application's transaction is idle meanwhile.

@@ -5,7 +5,7 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::types::Type;
 
 use crate::error::{Error, Loss};
-use crate::lease::guard::LeaseGuard;
+use crate::lease::handles::guard::LeaseGuard;
 use crate::recipes::acquire_all::LeaseSet;
 use crate::sql::fence::{SqlFailure, SqlFence, SqlPrune};
 

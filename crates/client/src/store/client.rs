@@ -22,7 +22,7 @@ use tonic::{Response, Status};
 use crate::config::{CheckedConfig, ClientConfig};
 use crate::error::Error;
 use crate::grant::Grant;
-use crate::lease::registry;
+use crate::lease::handles::registry;
 use crate::store::batch::write_batch;
 use crate::store::database::Database;
 use crate::store::queues::Queues;

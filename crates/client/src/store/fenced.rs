@@ -27,8 +27,8 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::error::{Error, Loss, LostReason, shutdown_error};
 use crate::grant::Grant;
-use crate::lease::guard::{LeaseGuard, LossReporter};
-use crate::lease::held::{HeldLease, QueuedWrite};
+use crate::lease::handles::guard::{LeaseGuard, LossReporter};
+use crate::lease::session::held::{HeldLease, QueuedWrite};
 use crate::store::client::{StoreClient, write_request};
 use crate::store::types::{Entry, Mutation, WriteResult};
 use crate::store::unnumbered::{Idempotent, UnnumberedWriter};

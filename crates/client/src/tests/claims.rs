@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::internal::Validity;
-use crate::lease::claim::{ClaimEvent, SEND_INTERVAL_MIN, Settings, WorkReport};
-use crate::lease::claims::{ClaimKey, Claims};
-use crate::lease::message::{Command, PushedGrant, Reply};
+use crate::lease::rules::claim::{ClaimEvent, SEND_INTERVAL_MIN, Settings, WorkReport};
+use crate::lease::rules::claims::{ClaimKey, Claims};
+use crate::lease::rules::message::{Command, PushedGrant, Reply};
 use crate::{Error, LostReason};
 use leasehold_api::{Problem, RENEW_ITEMS_MAX};
 use leasehold_clock::Reading;

@@ -4,7 +4,7 @@ use std::future::pending;
 
 use super::support::fake_lease::FakeCluster;
 use super::support::{in_memory, log, ms, until, within};
-use crate::lease::message::Command;
+use crate::lease::rules::message::Command;
 use crate::{Error, LeaseGuard, LostReason};
 
 /// Whether the lease was released, and not abandoned.

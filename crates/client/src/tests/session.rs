@@ -7,7 +7,7 @@ use super::support::fake_lease::{CLUSTER_ID, FakeCluster};
 use super::support::{
     ManualClock, advance_clock_until, client, in_memory, lost_reason, ms, until, within,
 };
-use crate::lease::message::Command;
+use crate::lease::rules::message::Command;
 use crate::{Error, LeaseState, LostReason};
 use futures_util::FutureExt;
 use leasehold_clock::Clock;

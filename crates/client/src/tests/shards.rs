@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::support::fake_lease::FakeCluster;
 use super::support::{ManualClock, ms, within};
-use crate::lease::message::Command;
+use crate::lease::rules::message::Command;
 use crate::{Client, Error, LostReason, Shard, Shards, ShardsBuilder};
 
 const TTL: Duration = Duration::from_secs(3);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::support::fake_lease::FakeCluster;
 use super::support::{client, ms, until, within};
-use crate::lease::message::Command;
+use crate::lease::rules::message::Command;
 use crate::{Client, ClientConfig, Error};
 use leasehold_types::{
     Acquire, Caller, EndReason, FencingToken, Holder, LeaseTtl, Refusal, RequestId, ResourceName,

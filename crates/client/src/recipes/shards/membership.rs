@@ -11,10 +11,10 @@ use super::balancer::Event;
 use super::group::{Change, Member, Rank};
 use super::options::Options;
 use crate::error::Error;
-use crate::lease::claim::WorkReport;
-use crate::lease::guard::LeaseGuard;
-use crate::lease::unary::{Listing, ResourceStatus};
-use crate::lease::watch::{OnOutage, WatchEvent, WatchEventKind};
+use crate::lease::handles::guard::LeaseGuard;
+use crate::lease::handles::unary::{Listing, ResourceStatus};
+use crate::lease::handles::watch::{OnOutage, WatchEvent, WatchEventKind};
+use crate::lease::rules::claim::WorkReport;
 
 /// The lease of a dead worker ends within its ttl plus this time.
 const EXPIRY_MARGIN: Duration = Duration::from_secs(2);

@@ -24,7 +24,7 @@ use leasehold_types::{BadField, WORKERS_INFIX, WorkerNote};
 use tokio::sync::{Mutex, Notify, mpsc, oneshot};
 
 use crate::error::{Error, shutdown_error};
-use crate::lease::client::Client;
+use crate::lease::handles::client::Client;
 use options::Options;
 pub use shard::{Offer, Shard};
 

@@ -9,8 +9,8 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::error::Error;
-use crate::lease::acquire::AcquireBuilder;
-use crate::lease::client::Client;
+use crate::lease::handles::acquire::AcquireBuilder;
+use crate::lease::handles::client::Client;
 
 /// The pause before the retry of a failed request.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::mpsc;
 
 use super::balancer::Event;
-use crate::lease::guard::LeaseGuard;
+use crate::lease::handles::guard::LeaseGuard;
 
 /// A granted shard whose work has not begun. The application accepts it, unless the worker
 /// withdraws it first.

@@ -16,9 +16,9 @@ use super::membership::Membership;
 use super::options::{Options, has_ended, is_transient};
 use super::shard::Offer;
 use crate::error::Error;
-use crate::lease::guard::LeaseGuard;
+use crate::lease::handles::guard::LeaseGuard;
 use crate::lease::monitor::WorkerStats;
-use crate::lease::validity::LeaseState;
+use crate::lease::rules::validity::LeaseState;
 
 /// Runs a worker until `leave` is notified, or until its first join fails. Then waits for all work.
 pub(super) async fn run(

@@ -11,7 +11,7 @@ use super::events::{End, Habit, Options};
 use super::lease::{Call, Lease, poll};
 use super::network::lease_time;
 use super::{Facts, REQUEST_TIMEOUT};
-use crate::lease::claim::WorkReport;
+use crate::lease::rules::claim::WorkReport;
 use crate::tests::support::ms;
 use crate::{Client, Error, LeaseGuard, LeaseState, LostReason};
 

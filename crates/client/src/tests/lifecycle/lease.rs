@@ -13,7 +13,7 @@ use super::events::{End, Habit, Options};
 use super::network::lease_time;
 use super::{Facts, REQUEST_TIMEOUT};
 use crate::internal::Moment;
-use crate::lease::claim::WorkReport;
+use crate::lease::rules::claim::WorkReport;
 use crate::tests::support::{log, lost_reason, ms};
 use crate::{Error, LeaseGuard, LeaseState, Loss, LostReason};
 

@@ -44,8 +44,8 @@ use self::network::{Network, Response};
 use super::support::fake_lease::FakeCluster;
 use super::support::model::Model;
 use super::support::{log, ms};
-use crate::lease::claim::WorkReport;
-use crate::lease::message::{Command, Reply};
+use crate::lease::rules::claim::WorkReport;
+use crate::lease::rules::message::{Command, Reply};
 use crate::{Client, ClientConfig};
 
 const REQUEST_TIMEOUT: u64 = 1_500;

@@ -10,7 +10,7 @@ use leasehold_types::{FencingToken, Refusal};
 
 use super::events::Fault;
 use crate::error::outcome_unknown;
-use crate::lease::message::{Command, Reply};
+use crate::lease::rules::message::{Command, Reply};
 use crate::tests::support::fake_lease::{Session, not_authenticated};
 use crate::tests::support::model::Model;
 use crate::tests::support::wire;

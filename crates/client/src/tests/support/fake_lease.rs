@@ -12,7 +12,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use crate::ClientConfig;
-use crate::lease::message::{Command, Reply};
+use crate::lease::rules::message::{Command, Reply};
 use futures_util::{Stream, StreamExt, stream};
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::cluster_service_server::{ClusterService, ClusterServiceServer};

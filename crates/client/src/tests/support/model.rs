@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use std::collections::BTreeMap;
 
-use crate::lease::message::{Command, Reply};
+use crate::lease::rules::message::{Command, Reply};
 use leasehold_api::Problem;
 use leasehold_types::{
     Acquire, ClaimAnswer, ClaimState, EndReason, FencingToken, GrantProof, HeldBy, LeaseKind,

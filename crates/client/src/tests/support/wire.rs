@@ -7,7 +7,7 @@ use leasehold_api::{
 };
 use leasehold_types::Caller;
 
-use crate::lease::message::{Command, Reply};
+use crate::lease::rules::message::{Command, Reply};
 
 pub fn command(request: pb::SessionRequest) -> Command {
     use pb::session_request::Command as Wire;

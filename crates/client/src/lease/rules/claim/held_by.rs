@@ -6,8 +6,8 @@ use std::time::Duration;
 use leasehold_types::{LeaseKind, Refusal};
 
 use crate::error::{Error, outcome_unknown};
-use crate::lease::claim::{Claim, Phase, Step};
-use crate::lease::own_claims::{OwnClaims, Presence};
+use crate::lease::rules::claim::{Claim, Phase, Step};
+use crate::lease::rules::own_claims::{OwnClaims, Presence};
 
 impl Claim {
     /// What the claim means for the client's other claims. `None` when it is over.

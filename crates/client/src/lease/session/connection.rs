@@ -13,8 +13,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
 use crate::error::{outcome_unknown, unreadable};
-use crate::lease::message::Command;
-use crate::lease::wire::{self, NodeMessage, Welcome};
+use crate::lease::rules::message::Command;
+use crate::lease::session::wire::{self, NodeMessage, Welcome};
 use crate::transport::channels::KEEPALIVE;
 
 /// Capacity of the send queue. If the node or the network is slow, the queue fills up and attempts

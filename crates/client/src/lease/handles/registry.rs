@@ -8,7 +8,7 @@ use leasehold_net::PerProcess;
 use leasehold_types::ResourceName;
 use parking_lot::Mutex;
 
-use crate::lease::held::HeldLease;
+use crate::lease::session::held::HeldLease;
 
 /// The name that storage uses, the token, and the lease's address, because readers share a token.
 type Key = (ResourceName, u64, usize);

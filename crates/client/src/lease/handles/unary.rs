@@ -13,8 +13,8 @@ use leasehold_types::{
 };
 
 use crate::error::{Error, outcome_unknown, unreadable};
-use crate::lease::client::Client;
-use crate::lease::wire::renewed;
+use crate::lease::handles::client::Client;
+use crate::lease::session::wire::renewed;
 use crate::transport::identity::Purpose;
 use crate::transport::pages::{PAGE_SIZE, next_page};
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use leasehold_types::LeaseKind;
 
-use crate::lease::held::HeldLease;
+use crate::lease::session::held::HeldLease;
 
 tokio::task_local! {
     /// The leases whose work is being polled. A spawned task does not inherit them.

@@ -13,12 +13,12 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::error::{Error, WaitOver, outcome_unknown, shutdown_error};
-use crate::lease::claim::WorkReport;
-use crate::lease::claims::ClaimKey;
-use crate::lease::client::Client;
-use crate::lease::guard::LeaseGuard;
-use crate::lease::held::HeldLease;
-use crate::lease::nesting::outer_leases;
+use crate::lease::handles::client::Client;
+use crate::lease::handles::guard::LeaseGuard;
+use crate::lease::handles::nesting::outer_leases;
+use crate::lease::rules::claim::WorkReport;
+use crate::lease::rules::claims::ClaimKey;
+use crate::lease::session::held::HeldLease;
 use crate::lease::session::{EndRequest, Request, SessionHandle};
 use crate::transport::identity::Purpose;
 

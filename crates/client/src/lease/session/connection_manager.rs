@@ -22,9 +22,9 @@ use leasehold_net::no_response_message;
 use leasehold_types::{AccessRefusal, Address, Fault};
 
 use crate::config::CheckedConfig;
-use crate::lease::claims::Claims;
-use crate::lease::connection::Connection;
-use crate::lease::wire::Welcome;
+use crate::lease::rules::claims::Claims;
+use crate::lease::session::connection::Connection;
+use crate::lease::session::wire::Welcome;
 use crate::random::number_below;
 use crate::transport::backoff::{Backoff, MAX_DELAY};
 use crate::transport::channels::{CONNECT_TIMEOUTS_MAX, is_resolved, known_addresses};

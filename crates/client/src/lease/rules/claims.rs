@@ -15,11 +15,11 @@ use leasehold_clock::Reading;
 use leasehold_types::{Acquire, Address, ClaimAnswer, Fault, RequestId};
 
 use crate::error::{Error, outcome_unknown};
-use crate::lease::attempts::{AnsweredAttempt, Attempts};
-use crate::lease::claim::{Claim, ClaimEvent, MessageKind, Settings, Step, WorkReport};
-use crate::lease::message::{Command, PushedGrant, Reply};
-use crate::lease::own_claims::{Presence, Resources};
-use crate::lease::validity::Moment;
+use crate::lease::rules::attempts::{AnsweredAttempt, Attempts};
+use crate::lease::rules::claim::{Claim, ClaimEvent, MessageKind, Settings, Step, WorkReport};
+use crate::lease::rules::message::{Command, PushedGrant, Reply};
+use crate::lease::rules::own_claims::{Presence, Resources};
+use crate::lease::rules::validity::Moment;
 use crate::random::Random;
 use crate::transport::timeouts::Timeouts;
 

@@ -12,6 +12,13 @@
 //! another node, and keeps using the current stream until the new one is open. Even then it listens
 //! on the old stream for late responses, and keeps it open until its waiting claims have moved.
 
+mod connection;
+mod connection_manager;
+pub(crate) mod held;
+mod owners;
+pub(crate) mod view;
+pub(crate) mod wire;
+
 use std::fmt::Display;
 use std::future::ready;
 use std::ops::Range;
@@ -27,17 +34,17 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::config::CheckedConfig;
 use crate::error::{Error, outcome_unknown};
-use crate::lease::claim::{ClaimEvent, Settings, WorkReport};
-use crate::lease::claims::{ClaimKey, Claims};
-use crate::lease::connection::Connection;
-use crate::lease::connection_manager::{ConnectionManager, DialResult, or_pending};
-use crate::lease::held::{CLOCK_POLL_INTERVAL, HeldLease};
-use crate::lease::message::{Command, Reply};
 use crate::lease::monitor::Monitor;
-use crate::lease::owners::{Owners, ReleaseReply};
-use crate::lease::validity::Moment;
-use crate::lease::view::Closing;
-use crate::lease::wire::{NodeMessage, Welcome};
+use crate::lease::rules::claim::{ClaimEvent, Settings, WorkReport};
+use crate::lease::rules::claims::{ClaimKey, Claims};
+use crate::lease::rules::message::{Command, Reply};
+use crate::lease::rules::validity::Moment;
+use crate::lease::session::connection::Connection;
+use crate::lease::session::connection_manager::{ConnectionManager, DialResult, or_pending};
+use crate::lease::session::held::{CLOCK_POLL_INTERVAL, HeldLease};
+use crate::lease::session::owners::{Owners, ReleaseReply};
+use crate::lease::session::view::Closing;
+use crate::lease::session::wire::{NodeMessage, Welcome};
 use crate::transport::identity::Identity;
 
 /// Capacity of the queue of new acquires.

@@ -11,9 +11,9 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::error::{Error, Loss};
-use crate::lease::claims::ClaimKey;
-use crate::lease::validity::LeaseState;
-use crate::lease::view::SharedView;
+use crate::lease::rules::claims::ClaimKey;
+use crate::lease::rules::validity::LeaseState;
+use crate::lease::session::view::SharedView;
 
 /// How often the client reads the clock while it has claims. Timers are not enough, because they do
 /// not count the time during which the machine is suspended.

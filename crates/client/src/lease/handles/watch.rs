@@ -16,7 +16,7 @@ use tonic::Streaming;
 
 use crate::config::CheckedConfig;
 use crate::error::{Error, on_open_stream, outcome_unknown, unreadable};
-use crate::lease::client::Client;
+use crate::lease::handles::client::Client;
 use crate::transport::backoff::{Backoff, MAX_DELAY};
 use crate::transport::identity::Purpose;
 

@@ -19,7 +19,7 @@ use tokio::sync::watch;
 
 use crate::error::{Loss, LostReason};
 use crate::lease::monitor::{LeaseLabel, Monitor};
-use crate::lease::validity::{LeaseState, Moment, Validity};
+use crate::lease::rules::validity::{LeaseState, Moment, Validity};
 
 /// The client's view of one lease, shared by guard, fenced stores and background task.
 #[derive(Debug)]

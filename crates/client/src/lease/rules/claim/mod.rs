@@ -52,9 +52,9 @@ use leasehold_types::{
 };
 
 use crate::error::{Error, LostReason, outcome_unknown};
-use crate::lease::message::Command;
-use crate::lease::own_claims::OwnClaims;
-use crate::lease::validity::{Moment, Validity};
+use crate::lease::rules::message::Command;
+use crate::lease::rules::own_claims::OwnClaims;
+use crate::lease::rules::validity::{Moment, Validity};
 use crate::random::Random;
 use crate::transport::backoff::{Backoff, MAX_DELAY};
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use leasehold_types::{FencingToken, LeaseKind, Refusal};
 
 use crate::error::{Error, LostReason};
-use crate::lease::claim::{AfterEnd, Claim, ClaimEvent, Ending, Phase, Step, WorkReport};
+use crate::lease::rules::claim::{AfterEnd, Claim, ClaimEvent, Ending, Phase, Step, WorkReport};
 
 /// How long a Release or Cancel is retried.
 const RETRY_TIME_MAX: Duration = Duration::from_secs(24 * 3_600);

@@ -11,15 +11,15 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::error::{Error, Loss, LostReason, shutdown_error};
 use crate::grant::Grant;
-use crate::lease::claim::WorkReport;
-use crate::lease::claims::ClaimKey;
-use crate::lease::client::Client;
-use crate::lease::held::HeldLease;
+use crate::lease::handles::client::Client;
+use crate::lease::handles::registry;
 use crate::lease::monitor::LeaseLabel;
-use crate::lease::registry;
+use crate::lease::rules::claim::WorkReport;
+use crate::lease::rules::claims::ClaimKey;
+use crate::lease::rules::validity::{LeaseState, Moment};
 use crate::lease::session::EndRequest;
-use crate::lease::validity::{LeaseState, Moment};
-use crate::lease::view::SharedView;
+use crate::lease::session::held::HeldLease;
+use crate::lease::session::view::SharedView;
 
 /// A held lease. The client renews it in the background until the guard is dropped.
 ///

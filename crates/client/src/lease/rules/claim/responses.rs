@@ -7,9 +7,9 @@ use leasehold_clock::Reading;
 use leasehold_types::{ClaimAnswer, ClaimState, EndReason, Fault, Refusal};
 
 use crate::error::{Error, LostReason};
-use crate::lease::claim::{AfterEnd, Claim, ClaimEvent, Phase, Renewals, Step};
-use crate::lease::message::PushedGrant;
-use crate::lease::validity::Validity;
+use crate::lease::rules::claim::{AfterEnd, Claim, ClaimEvent, Phase, Renewals, Step};
+use crate::lease::rules::message::PushedGrant;
+use crate::lease::rules::validity::Validity;
 
 impl Claim {
     /// Handles the response to the Acquire that was sent at `sent`.

@@ -10,12 +10,12 @@ use leasehold_types::{ClusterId, LeaseKind, ResourceName};
 use tokio::sync::oneshot;
 
 use crate::error::{Error, LostReason};
-use crate::lease::claim::ClaimEvent;
-use crate::lease::claims::ClaimKey;
-use crate::lease::held::{HeldLease, Writers};
 use crate::lease::monitor::Monitor;
-use crate::lease::validity::{Moment, Validity};
-use crate::lease::view::{Closing, SharedView};
+use crate::lease::rules::claim::ClaimEvent;
+use crate::lease::rules::claims::ClaimKey;
+use crate::lease::rules::validity::{Moment, Validity};
+use crate::lease::session::held::{HeldLease, Writers};
+use crate::lease::session::view::{Closing, SharedView};
 
 /// Receives the result of a release.
 pub(crate) type ReleaseReply = oneshot::Sender<Result<(), Error>>;

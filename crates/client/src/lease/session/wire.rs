@@ -13,7 +13,7 @@ use leasehold_types::{
 };
 
 use crate::error::outcome_unknown;
-use crate::lease::message::{Command, PushedGrant, Reply};
+use crate::lease::rules::message::{Command, PushedGrant, Reply};
 
 /// A message that a node sent on the Session stream.
 #[derive(Debug)]
