@@ -35,7 +35,7 @@ pub use inspector::Inspector;
 pub use inspector::clocks::Estimate;
 pub use inspector::findings::{Finding, Severity};
 pub use inspector::health::{Health, ServerHealth};
-pub use inspector::history::{ClaimRecord, History, HistoryQuery, rounded, utc};
+pub use inspector::history::{ClaimRecord, History, HistoryQuery, rfc3339, rounded, utc};
 pub use live_leases::{LiveLeases, OldestLease};
 pub use membership::ClusterMembers;
 pub use node::{Member, NodeReport, Role};

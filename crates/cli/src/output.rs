@@ -7,6 +7,7 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
+pub(crate) use leasehold_admin::rfc3339;
 use serde::Serialize;
 
 use crate::exit::Failure;
@@ -150,11 +151,6 @@ pub(crate) fn ms(duration: Duration) -> u64 {
 /// Formats a duration for display, rounded down to milliseconds.
 pub(crate) fn format_duration(duration: Duration) -> String {
     humantime::format_duration(Duration::from_millis(ms(duration))).to_string()
-}
-
-/// Formats a unix time in milliseconds as in RFC 3339, such as `2026-12-28T03:12:45.120Z`.
-pub(crate) fn rfc3339(time_ms: u64) -> String {
-    format!("{}.{:03}Z", leasehold_admin::utc(time_ms)[..19].replace(' ', "T"), time_ms % 1_000)
 }
 
 #[cfg(test)]

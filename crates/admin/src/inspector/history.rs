@@ -93,6 +93,11 @@ pub fn utc(time_ms: u64) -> String {
     humantime::format_rfc3339_seconds(time).to_string().replace('T', " ").replace('Z', " UTC")
 }
 
+/// Formats a unix time in milliseconds as in RFC 3339, such as `2026-12-28T03:12:45.120Z`.
+pub fn rfc3339(time_ms: u64) -> String {
+    format!("{}.{:03}Z", utc(time_ms)[..19].replace(' ', "T"), time_ms % 1_000)
+}
+
 /// Formats milliseconds as `385ms`, or as `1m 13s` for two seconds or more.
 pub fn rounded(ms: u64) -> String {
     format_duration(Duration::from_millis(if ms < 2_000 { ms } else { (ms + 500) / 1_000 * 1_000 }))

@@ -2,19 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::io::Read;
-use std::path::Path;
 use std::time::Duration;
 
 use leasehold_api::duration_from_response;
 use leasehold_api::pb::admin::v1::BackupResponse;
-use leasehold_server::offline_backup;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::input::Input;
-use super::kind::{Backup, START_BYTES, describe_time};
-use crate::exit::Failure;
-use crate::output::{Show, format_duration, ms, say};
+use super::kind::{Backup, Notice, START_BYTES};
+use crate::output::format_duration;
 
 /// The version of the file format.
 const FORMAT: u64 = 1;
@@ -50,7 +46,10 @@ impl From<BackupResponse> for ClusterBackup {
         let longest = longest.into_iter().map(|lease| LongLease {
             resource: lease.resource,
             holder: lease.holder,
-            ttl_plus_lock_delay_ms: ms(duration_from_response(lease.ttl_plus_lock_delay)),
+            ttl_plus_lock_delay_ms: u64::try_from(
+                duration_from_response(lease.ttl_plus_lock_delay).as_millis(),
+            )
+            .unwrap_or(u64::MAX),
         });
         let settings = settings.into_iter().collect();
         Self {
@@ -64,14 +63,6 @@ impl From<BackupResponse> for ClusterBackup {
     }
 }
 
-impl Show for ClusterBackup {
-    fn text(&self) -> String {
-        let Self { cluster_id, time, next_token, claims, .. } = self;
-        let time = describe_time(time);
-        format!("cluster {cluster_id} at {time}: {claims} claims, next token {next_token}")
-    }
-}
-
 impl Backup for ClusterBackup {
     const KIND: &'static str = "cluster";
     const IS_BINARY: bool = false;
@@ -81,11 +72,11 @@ impl Backup for ClusterBackup {
         document.is_ok_and(|document| document.get("leasehold_cluster_backup").is_some())
     }
 
-    fn source_of(file: impl Read) -> Option<String> {
-        Some(Self::verify(file).ok()?.cluster_id)
+    fn source_of(file: impl Read, report: fn(Notice)) -> Option<String> {
+        Some(Self::verify(file, report).ok()?.cluster_id)
     }
 
-    fn verify(file: impl Read) -> Result<Self, String> {
+    fn verify(file: impl Read, report: fn(Notice)) -> Result<Self, String> {
         let mut text = Vec::new();
         file.take(START_BYTES).read_to_end(&mut text).map_err(|error| error.to_string())?;
         let document: Value = serde_json::from_slice(&text).map_err(|error| {
@@ -109,7 +100,7 @@ impl Backup for ClusterBackup {
             ));
         }
         let mut backup = Self::deserialize(backup).map_err(|error| error.to_string())?;
-        backup.translate_prerelease_settings();
+        backup.translate_prerelease_settings(report);
         Ok(backup)
     }
 
@@ -120,8 +111,8 @@ impl Backup for ClusterBackup {
 
 impl ClusterBackup {
     /// Serializes the backup. The checksum covers the compact JSON of `backup`, with sorted keys.
-    pub(crate) fn encode(&self) -> Result<String, Failure> {
-        let backup = serde_json::to_value(self).map_err(Failure::from_error)?;
+    pub(crate) fn encode(&self) -> serde_json::Result<String> {
+        let backup = serde_json::to_value(self)?;
         let checksum = checksum(&backup);
         let document = serde_json::json!({
             "leasehold_cluster_backup": FORMAT,
@@ -131,20 +122,8 @@ impl ClusterBackup {
         Ok(format!("{document:#}\n"))
     }
 
-    /// Reads the text of [`Self::encode`], or the data directory of a stopped node.
-    pub(crate) fn read(path: &Path, timeout: Duration) -> Result<Self, Failure> {
-        if path != Path::new("-") && path.is_dir() {
-            let read = offline_backup(path).map_err(Failure::from_error)?;
-            let nothing =
-                || Failure::usage(format!("{} does not belong to a cluster yet", path.display()));
-            return read.map(Self::from).ok_or_else(nothing);
-        }
-        Self::verify(Input::open(path, timeout)?)
-            .map_err(|why| Failure::usage(format!("cannot restore from {}: {why}", path.display())))
-    }
-
     /// Translates the settings of a build before 0.1.0, so that they keep their effect.
-    fn translate_prerelease_settings(&mut self) {
+    fn translate_prerelease_settings(&mut self, report: fn(Notice)) {
         let settings = &mut self.settings;
         let Some(retention) = settings.remove("ended_memory") else { return };
         settings.insert("request_id_retention".into(), retention);
@@ -154,11 +133,10 @@ impl ClusterBackup {
         if settings.get("waiters_per_client_max").is_some_and(|count| count == "0") {
             let replaced = settings.insert("waiters_per_resource_max".into(), "0".into());
             if let Some(replaced) = replaced.filter(|count| count != "0") {
-                say(&format!(
-                    "leasehold: the backup forbids waiting with waiters_per_client_max = 0, which \
-                     now means no limit. So waiters_per_resource_max is read as 0 instead of \
-                     {replaced}"
-                ));
+                report(Notice::Warning(format!(
+                    "the backup forbids waiting with waiters_per_client_max = 0, which now means \
+                     no limit. So waiters_per_resource_max is read as 0 instead of {replaced}"
+                )));
             }
         }
     }
@@ -206,8 +184,6 @@ fn checksum(backup: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
-
     use super::*;
 
     fn example() -> ClusterBackup {
@@ -228,24 +204,18 @@ mod tests {
 
     #[test]
     fn a_backup_round_trips_and_corruption_is_reported() {
-        let directory = tempfile::tempdir().expect("a directory for the test");
-        let path = directory.path().join("backup");
-        let read = |path: &Path| ClusterBackup::read(path, Duration::from_secs(10));
+        let read = |text: &str| ClusterBackup::verify(text.as_bytes(), drop);
         let text = example().encode().expect("it is JSON");
-        fs::write(&path, &text).expect("there is room");
-        assert_eq!(read(&path), Ok(example()));
+        assert_eq!(read(&text), Ok(example()));
         for (from, to, why) in [
             ("2251799813685248", "2251799813685249", "is damaged"),
             ("cluster_backup\": 1", "cluster_backup\": 2", "use a newer version"),
             ("leasehold_cluster_backup", "something", "not written by `leasehold cluster backup`"),
             ("}", "", "not a cluster backup"),
         ] {
-            fs::write(&path, text.replacen(from, to, 1)).expect("there is room");
-            let refused = read(&path).expect_err(why);
-            assert!(refused.message.contains(why), "{refused}");
+            let refused = read(&text.replacen(from, to, 1)).expect_err(why);
+            assert!(refused.contains(why), "{refused}");
         }
-        let refused = read(&directory.path().join("none")).expect_err("not there");
-        assert!(refused.message.contains("No such file"), "{refused}");
     }
 
     #[test]

@@ -8,7 +8,9 @@ use std::path::Path;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::time::Duration;
 
-use super::{CHUNK_BYTES, PAUSE_TIMEOUTS};
+use leasehold_server::offline_backup;
+
+use super::{Backup, CHUNK_BYTES, ClusterBackup, PAUSE_TIMEOUTS, report};
 use crate::exit::Failure;
 use crate::output::format_duration;
 
@@ -69,5 +71,30 @@ impl Input {
 impl Read for Input {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         self.fill()?.read(bytes)
+    }
+}
+
+/// Reads a file of `cluster backup`, or the data directory of a stopped node.
+pub(crate) fn read_cluster_backup(
+    path: &Path,
+    timeout: Duration,
+) -> Result<ClusterBackup, Failure> {
+    if path != Path::new("-") && path.is_dir() {
+        let read = offline_backup(path).map_err(Failure::from_error)?;
+        let nothing =
+            || Failure::usage(format!("{} does not belong to a cluster yet", path.display()));
+        return read.map(ClusterBackup::from).ok_or_else(nothing);
+    }
+    ClusterBackup::verify(Input::open(path, timeout)?, report)
+        .map_err(|why| Failure::usage(format!("cannot restore from {}: {why}", path.display())))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_missing_backup_is_reported() {
+        let directory = tempfile::tempdir().expect("a directory for the test");
+        let read = super::read_cluster_backup(&directory.path().join("none"), Default::default());
+        assert!(read.expect_err("not there").message.contains("No such file"));
     }
 }

@@ -2,19 +2,20 @@
 
 use std::io::Read;
 
-use crate::output::Show;
-
 /// How many bytes of a file are read to recognise a backup. A whole cluster backup fits within this
 /// size.
 pub(super) const START_BYTES: u64 = 1 << 20;
 
-/// Describes when a backup was written. Builds before 0.1.0 did not record the time.
-pub(super) fn describe_time(time: &str) -> &str {
-    if time.is_empty() { "an unknown time" } else { time }
+/// A message for the operator about a backup that is being read.
+pub(crate) enum Notice {
+    /// How far the verification has come.
+    Progress(String),
+    /// A setting of the backup is read with a different value.
+    Warning(String),
 }
 
 /// A kind of backup. A value describes one file.
-pub(crate) trait Backup: Show + Sized + Send + 'static {
+pub(crate) trait Backup: Sized + Send + 'static {
     /// "cluster" or "store".
     const KIND: &'static str;
     const IS_BINARY: bool;
@@ -23,10 +24,10 @@ pub(crate) trait Backup: Show + Sized + Send + 'static {
     fn is_backup(start: &[u8]) -> bool;
 
     /// Reads a backup as far as its [source](Self::source). `None` if these bytes are damaged.
-    fn source_of(file: impl Read) -> Option<String>;
+    fn source_of(file: impl Read, report: fn(Notice)) -> Option<String>;
 
     /// Reads and checks a whole backup. The error says what is wrong with it.
-    fn verify(file: impl Read) -> Result<Self, String>;
+    fn verify(file: impl Read, report: fn(Notice)) -> Result<Self, String>;
 
     /// Identifies the cluster or the store that the backup is from.
     fn source(&self) -> String;

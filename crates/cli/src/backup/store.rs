@@ -22,10 +22,10 @@ use prost::Message;
 use prost::bytes::Bytes;
 use serde::Serialize;
 
-use super::kind::{Backup, describe_time};
+use super::kind::{Backup, Notice};
 use super::store_error::BadBackup;
 use super::store_format_1;
-use crate::output::{Show, rfc3339, say_if_interactive};
+use crate::output::rfc3339;
 
 const HEAD: &[u8] = b"leasehold data backup 2\n";
 /// The start of [`HEAD`] in all versions of the format.
@@ -37,17 +37,17 @@ const REPORT_EVERY: Duration = Duration::from_secs(2);
 /// The summary of a store's backup.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct StoreBackup {
-    cluster_id: String,
+    pub(crate) cluster_id: String,
     /// Empty in format 1.
-    time: String,
-    keys: u64,
+    pub(crate) time: String,
+    pub(crate) keys: u64,
     /// The number of resources with keys.
-    resources: u64,
+    pub(crate) resources: u64,
     /// The total size of the values.
-    bytes: u64,
-    highest_token: u64,
+    pub(crate) bytes: u64,
+    pub(crate) highest_token: u64,
     /// The highest floor of the store and of its prefixes.
-    highest_floor: u64,
+    pub(crate) highest_floor: u64,
     #[serde(skip)]
     database_id: u64,
     #[serde(skip)]
@@ -72,18 +72,6 @@ impl StoreBackup {
     }
 }
 
-impl Show for StoreBackup {
-    fn text(&self) -> String {
-        let Self { cluster_id, time, keys, resources, bytes, highest_token, highest_floor, .. } =
-            self;
-        let time = describe_time(time);
-        format!(
-            "store of cluster {cluster_id} at {time}: {keys} keys, {resources} resources, {bytes} \
-             bytes, highest token {highest_token}, highest floor {highest_floor}"
-        )
-    }
-}
-
 impl Backup for StoreBackup {
     const KIND: &'static str = "store";
     const IS_BINARY: bool = true;
@@ -92,16 +80,16 @@ impl Backup for StoreBackup {
         start.starts_with(MAGIC)
     }
 
-    fn source_of(file: impl Read) -> Option<String> {
+    fn source_of(file: impl Read, report: fn(Notice)) -> Option<String> {
         let mut reader = StoreBackupReader::new(file).ok()?;
         if reader.status.is_none() {
-            reader = reader.read_to_end().ok()?;
+            reader = reader.read_to_end(report).ok()?;
         }
         Some(reader.summary.source())
     }
 
-    fn verify(file: impl Read) -> Result<Self, String> {
-        let read = StoreBackupReader::new(file).and_then(StoreBackupReader::read_to_end);
+    fn verify(file: impl Read, report: fn(Notice)) -> Result<Self, String> {
+        let read = StoreBackupReader::new(file).and_then(|reader| reader.read_to_end(report));
         read.map(|reader| reader.summary).map_err(|why| why.to_string())
     }
 
@@ -158,15 +146,16 @@ impl StoreBackupReader<Box<dyn Read + Send>> {
     pub(crate) fn for_restore(
         mut input: impl Read + Send + 'static,
         file: Option<File>,
+        report: fn(Notice),
     ) -> Result<(Self, pb::StatusResponse), BadBackup> {
         let head = read_head(&mut input)?;
         let is_status_last = head == store_format_1::HEAD;
         let mut input: Box<dyn Read + Send> = Box::new(Cursor::new(head).chain(input));
         let verified = match file {
-            Some(file) => StoreBackupReader::new(file)?.read_to_end()?.status,
+            Some(file) => StoreBackupReader::new(file)?.read_to_end(report)?.status,
             None if is_status_last => {
                 let mut copy = copy_to_temporary_file(&mut input).map_err(BadBackup::Copy)?;
-                let status = StoreBackupReader::new(&copy)?.read_to_end()?.status;
+                let status = StoreBackupReader::new(&copy)?.read_to_end(report)?.status;
                 copy.rewind().map_err(BadBackup::Copy)?;
                 input = Box::new(copy);
                 status
@@ -201,7 +190,7 @@ impl<R: Read> StoreBackupReader<R> {
     }
 
     /// The entries of the next part. `None` after the last key, if the file ends there.
-    pub(crate) fn next(&mut self) -> Result<Option<Vec<pb::BackupEntry>>, BadBackup> {
+    pub(crate) fn next_part(&mut self) -> Result<Option<Vec<pb::BackupEntry>>, BadBackup> {
         let keys = self.status.as_ref().map_or(0, |status| status.keys);
         let part = match &mut self.parts {
             AnyParts::Format1(parts) => parts.next()?,
@@ -224,13 +213,13 @@ impl<R: Read> StoreBackupReader<R> {
     }
 
     /// Checks the remaining parts, and reports its progress.
-    fn read_to_end(mut self) -> Result<Self, BadBackup> {
+    fn read_to_end(mut self, report: fn(Notice)) -> Result<Self, BadBackup> {
         let mut reported = Instant::now();
-        while self.next()?.is_some() {
+        while self.next_part()?.is_some() {
             if reported.elapsed() >= REPORT_EVERY {
                 let of =
                     self.status.as_ref().map_or(String::new(), |it| format!(" of {}", it.keys));
-                say_if_interactive(&format!("leasehold: verified {}{of} keys", self.summary.keys));
+                report(Notice::Progress(format!("verified {}{of} keys", self.summary.keys)));
                 reported = Instant::now();
             }
         }
@@ -308,7 +297,7 @@ mod tests {
         let ((parts, summary), (other, _)) = (parts("old"), parts("new"));
         let whole = parts.concat();
         assert_eq!((summary.keys, summary.resources, summary.bytes), (3, 2, 9));
-        assert_eq!(StoreBackup::verify(&whole[..]), Ok(summary));
+        assert_eq!(StoreBackup::verify(&whole[..], drop), Ok(summary));
         let flipped = (0..8 * whole.len()).map(|bit| {
             let mut bytes = whole.clone();
             bytes[bit / 8] ^= 1 << (bit % 8);
@@ -320,7 +309,7 @@ mod tests {
             orders.map(|order| order.iter().flat_map(|at| parts[*at].clone()).collect());
         let mixed = [&parts[..2], &other[2..]].concat().concat();
         for bytes in flipped.chain(cut).chain(reordered).chain([mixed]) {
-            assert!(StoreBackup::verify(&bytes[..]).is_err(), "{bytes:?}");
+            assert!(StoreBackup::verify(&bytes[..], drop).is_err(), "{bytes:?}");
         }
     }
 
@@ -345,9 +334,9 @@ mod tests {
     fn only_the_unchanged_file_of_format_1_passes_verification() {
         let parts = parts_of_format_1("home");
         let whole = parts.concat();
-        let summary = StoreBackup::verify(&whole[..]).expect("it is intact");
+        let summary = StoreBackup::verify(&whole[..], drop).expect("it is intact");
         assert_eq!((summary.keys, summary.resources, &*summary.cluster_id), (3, 2, "home"));
-        assert_eq!(StoreBackup::source_of(&whole[..]), Some(summary.source()));
+        assert_eq!(StoreBackup::source_of(&whole[..], drop), Some(summary.source()));
         let flipped = (0..8 * whole.len()).map(|bit| {
             let mut bytes = whole.clone();
             bytes[bit / 8] ^= 1 << (bit % 8);
@@ -359,7 +348,7 @@ mod tests {
         let reordered =
             orders.map(|order| order.iter().flat_map(|at| parts[*at].clone()).collect());
         for bytes in flipped.chain(cut).chain(reordered) {
-            assert!(StoreBackup::verify(&bytes[..]).is_err(), "{bytes:?}");
+            assert!(StoreBackup::verify(&bytes[..], drop).is_err(), "{bytes:?}");
         }
     }
 
@@ -367,9 +356,10 @@ mod tests {
     fn a_restore_fails_if_a_file_of_format_1_was_replaced_after_its_verification() {
         let verified = copy_to_temporary_file(&mut &parts_of_format_1("home").concat()[..]);
         let input = Cursor::new(parts_of_format_1("away").concat());
-        let opened = StoreBackupReader::for_restore(input, Some(verified.expect("there is room")));
+        let opened =
+            StoreBackupReader::for_restore(input, Some(verified.expect("there is room")), drop);
         let (reader, status) = opened.expect("the verified file is intact");
         assert_eq!(status.cluster_id, "home");
-        assert!(matches!(reader.read_to_end(), Err(BadBackup::Replaced)));
+        assert!(matches!(reader.read_to_end(drop), Err(BadBackup::Replaced)));
     }
 }

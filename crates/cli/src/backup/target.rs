@@ -11,10 +11,12 @@ use leasehold_clock::{Clock, MachineClock};
 use tokio::sync::{mpsc, oneshot};
 
 use super::kind::{Backup, START_BYTES};
-use super::{CHUNK_BYTES, PAUSE_TIMEOUTS};
+use super::{CHUNK_BYTES, PAUSE_TIMEOUTS, report};
 use crate::common::Common;
 use crate::exit::{Exit, Failure};
-use crate::output::{Format, format_duration, private_stdout, rfc3339, say, say_if_interactive};
+use crate::output::{
+    Format, Show, format_duration, private_stdout, rfc3339, say, say_if_interactive,
+};
 use crate::signals;
 
 const KEEP_DEFAULT: usize = 7;
@@ -41,7 +43,7 @@ pub(crate) struct TargetArgs {
 impl TargetArgs {
     /// Saves the backup that `write` produces, and prints its summary. `write` also gets the unix
     /// time in milliseconds. Runs `record` if the backup is complete.
-    pub(crate) async fn save<B: Backup>(
+    pub(crate) async fn save<B: Backup + Show>(
         &self,
         common: &Common,
         write: impl AsyncFnOnce(&mut Output, u64) -> Result<B, Failure>,
@@ -73,7 +75,7 @@ impl TargetArgs {
         }
     }
 
-    async fn save_to_file<B: Backup>(
+    async fn save_to_file<B: Backup + Show>(
         &self,
         common: &Common,
         write: impl AsyncFnOnce(&mut Output) -> Result<B, Failure>,
@@ -91,7 +93,7 @@ impl TargetArgs {
         common.output.show(&new.rename(&path)?)
     }
 
-    async fn save_to_directory<B: Backup>(
+    async fn save_to_directory<B: Backup + Show>(
         &self,
         common: &Common,
         time_ms: u64,
@@ -137,7 +139,7 @@ impl TargetArgs {
     }
 }
 
-async fn save_to_stdout<B: Backup>(
+async fn save_to_stdout<B: Backup + Show>(
     common: &Common,
     write: impl AsyncFnOnce(&mut Output) -> Result<B, Failure>,
 ) -> Result<(), Failure> {
@@ -219,7 +221,7 @@ impl<B: Backup> NewFile<B> {
         let (mut written, (sender, verified)) = (file.as_file().try_clone()?, oneshot::channel());
         std::thread::Builder::new().spawn(move || {
             let synced = written.sync_all().and_then(|()| written.rewind());
-            let _interrupted = sender.send(synced.map(|()| B::verify(written)));
+            let _interrupted = sender.send(synced.map(|()| B::verify(written, report)));
         })?;
         let verified = verified.await.map_err(Failure::from_error)?.map_err(at_name)?;
         let backup = verified.map_err(|why| {
@@ -288,7 +290,7 @@ fn source_of_replaced<B: Backup>(path: &Path) -> Result<Option<String>, Failure>
     }
     match path.is_file().then(|| start_of(path)).transpose().map_err(at_path)? {
         Some(start) if start.is_empty() || B::is_backup(&start) => {
-            Ok(B::source_of(File::open(path).map_err(at_path)?))
+            Ok(B::source_of(File::open(path).map_err(at_path)?, report))
         }
         _ => Err(Failure::usage(format!(
             "{} exists, and is not an earlier backup of this kind; choose another name, or delete \

@@ -13,7 +13,7 @@ use leasehold_types::{BadField, StoreRefusal, command_line};
 use serde::Serialize;
 use tokio::time::timeout;
 
-use crate::backup::{ClusterBackup, Output, TargetArgs};
+use crate::backup::{ClusterBackup, Output, TargetArgs, read_cluster_backup};
 use crate::common::{Common, duration};
 use crate::exit::{Exit, Failure};
 use crate::output::{Show, format_duration, rfc3339, say};
@@ -299,7 +299,7 @@ pub(crate) async fn run(common: &Common, args: &ClusterArgs) -> Result<Exit, Fai
         ClusterCommand::Backup { target, local } => return back_up(common, target, *local).await,
         ClusterCommand::Restore { backup, nodes, after, holders_stopped } => {
             let nodes = &nodes.checked(common)?;
-            let backup = ClusterBackup::read(backup, common.timeout)?;
+            let backup = read_cluster_backup(backup, common.timeout)?;
             let options = restore_options(&backup, after, *holders_stopped)?;
             let members = init(common, nodes, &options).await?;
             output.show(&members)?;
@@ -382,8 +382,9 @@ async fn back_up(common: &Common, target: &TargetArgs, local: bool) -> Result<Ex
     let admin = common.cluster_admin()?;
     let write = async |output: &mut Output, time_ms| {
         let answer = if local { admin.local_backup().await } else { admin.backup().await };
-        let backup = ClusterBackup { time: rfc3339(time_ms), ..answer?.into() };
-        output.write(backup.encode()?.into()).await.map(|()| backup)
+        let mut backup = ClusterBackup::from(answer?);
+        backup.time = rfc3339(time_ms);
+        output.write(backup.encode().map_err(Failure::from_error)?.into()).await.map(|()| backup)
     };
     // A local backup can be out of date, so it must not silence the overdue-backup alert.
     let record = async { if local { Ok(()) } else { admin.record_backup(None).await } };

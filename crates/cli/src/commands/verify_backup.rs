@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 
-use crate::backup::{Backup, ClusterBackup, Input, StoreBackup};
+use crate::backup::{Backup, ClusterBackup, Input, StoreBackup, report};
 use crate::common::Common;
 use crate::exit::{Exit, Failure, OTHER};
 use crate::output::Show;
@@ -62,7 +62,11 @@ fn verify(common: &Common, file: &Path) -> Result<(), Failure> {
     }
 }
 
-fn verify_as<B: Backup>(common: &Common, file: &Path, input: impl Read) -> Result<(), Failure> {
-    let backup = B::verify(input).map_err(Failure::at(file))?;
+fn verify_as<B: Backup + Show>(
+    common: &Common,
+    file: &Path,
+    input: impl Read,
+) -> Result<(), Failure> {
+    let backup = B::verify(input, report).map_err(Failure::at(file))?;
     common.output.show(&Verified { file: file.display().to_string(), kind: B::KIND, backup })
 }

@@ -10,7 +10,7 @@ use leasehold_client::internal::{address_of_store, check_one_database};
 use tokio::sync::mpsc;
 
 use super::BindingArgs;
-use crate::backup::{Input, Output, StoreBackupReader, StoreBackupWriter, TargetArgs};
+use crate::backup::{Input, Output, StoreBackupReader, StoreBackupWriter, TargetArgs, report};
 use crate::common::Common;
 use crate::exit::{Exit, Failure, UNAVAILABLE};
 use crate::outage::{diagnose_cluster, diagnose_store};
@@ -46,14 +46,14 @@ pub(super) async fn restore(
     let is_file = !matches!(path.to_str(), Some("-" | "/dev/stdin")) && path.is_file();
     let file = is_file.then(|| File::open(path)).transpose().map_err(|why| bad(&why))?;
     let (mut reader, backup) =
-        StoreBackupReader::for_restore(input, file).map_err(|why| bad(&why))?;
+        StoreBackupReader::for_restore(input, file, report).map_err(|why| bad(&why))?;
     let backup = backup.into();
     diagnose_store(common, async { Ok(store.status().await.map(|_| Exit::Done)?) }).await?;
     diagnose_cluster(common, async { Ok(admin.backup().await.map(|_| Exit::Done)?) }).await?;
     let (sender, mut parts) = mpsc::channel(1);
     std::thread::Builder::new().spawn(move || {
         loop {
-            let part = reader.next();
+            let part = reader.next_part();
             let is_last = !matches!(part, Ok(Some(_)));
             if sender.blocking_send(part).is_err() || is_last {
                 return;
