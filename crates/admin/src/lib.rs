@@ -5,6 +5,7 @@
 //! change succeeds only when a leader has confirmed it as committed.
 
 mod backup;
+mod backup_file;
 mod change;
 mod cluster;
 mod error;
@@ -25,6 +26,10 @@ mod store;
 mod unreachable;
 mod witness;
 
+pub use backup_file::cluster::ClusterBackup;
+pub use backup_file::kind::{Backup, Notice, START_BYTES};
+pub use backup_file::store::{StoreBackup, StoreBackupReader, StoreBackupWriter};
+pub use backup_file::store_error::BadBackup;
 pub use change::Transfer;
 pub use cluster::GracePeriod;
 pub use error::Error;

@@ -8,9 +8,10 @@ use std::path::Path;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::time::Duration;
 
+use leasehold_admin::{Backup, ClusterBackup};
 use leasehold_server::offline_backup;
 
-use super::{Backup, CHUNK_BYTES, ClusterBackup, PAUSE_TIMEOUTS, report};
+use super::{CHUNK_BYTES, PAUSE_TIMEOUTS, report};
 use crate::exit::Failure;
 use crate::output::format_duration;
 

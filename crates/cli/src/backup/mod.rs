@@ -1,20 +1,13 @@
-//! Backup input and output, and the file formats.
+//! Backup input and output. The file formats are in `leasehold-admin`.
 //!
 //! A thread does the reads or writes, because a pipe can block forever. Meanwhile the async runtime
 //! keeps handling the connection, signals and timeouts.
 
-mod cluster;
 mod input;
-mod kind;
-mod store;
-mod store_error;
-mod store_format_1;
 mod target;
 
-pub(crate) use cluster::ClusterBackup;
 pub(crate) use input::{Input, read_cluster_backup};
-pub(crate) use kind::{Backup, Notice};
-pub(crate) use store::{StoreBackup, StoreBackupReader, StoreBackupWriter};
+use leasehold_admin::{ClusterBackup, Notice, StoreBackup};
 pub(crate) use target::{Output, TargetArgs};
 
 use crate::output::{Show, say, say_if_interactive};

@@ -6,11 +6,10 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use leasehold_admin::Error;
+use leasehold_admin::{Backup, Error, START_BYTES};
 use leasehold_clock::{Clock, MachineClock};
 use tokio::sync::{mpsc, oneshot};
 
-use super::kind::{Backup, START_BYTES};
 use super::{CHUNK_BYTES, PAUSE_TIMEOUTS, report};
 use crate::common::Common;
 use crate::exit::{Exit, Failure};

@@ -7,13 +7,15 @@ use std::time::Duration;
 
 use clap::builder::NonEmptyStringValueParser;
 use futures_util::future::{join_all, try_join_all};
-use leasehold_admin::{ClusterMembers, Error, GracePeriod, InitOptions, Member, Transfer};
+use leasehold_admin::{
+    ClusterBackup, ClusterMembers, Error, GracePeriod, InitOptions, Member, Transfer,
+};
 use leasehold_client::{StoreClient, StoreStatus};
 use leasehold_types::{BadField, StoreRefusal, command_line};
 use serde::Serialize;
 use tokio::time::timeout;
 
-use crate::backup::{ClusterBackup, Output, TargetArgs, read_cluster_backup};
+use crate::backup::{Output, TargetArgs, read_cluster_backup};
 use crate::common::{Common, duration};
 use crate::exit::{Exit, Failure};
 use crate::output::{Show, format_duration, rfc3339, say};

@@ -3,9 +3,10 @@
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
+use leasehold_admin::{Backup, ClusterBackup, StoreBackup};
 use serde::Serialize;
 
-use crate::backup::{Backup, ClusterBackup, Input, StoreBackup, report};
+use crate::backup::{Input, report};
 use crate::common::Common;
 use crate::exit::{Exit, Failure, OTHER};
 use crate::output::Show;

@@ -5,12 +5,12 @@ use std::fs::File;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 
-use leasehold_admin::RestoredStore;
+use leasehold_admin::{RestoredStore, StoreBackupReader, StoreBackupWriter};
 use leasehold_client::internal::{address_of_store, check_one_database};
 use tokio::sync::mpsc;
 
 use super::BindingArgs;
-use crate::backup::{Input, Output, StoreBackupReader, StoreBackupWriter, TargetArgs, report};
+use crate::backup::{Input, Output, TargetArgs, report};
 use crate::common::Common;
 use crate::exit::{Exit, Failure, UNAVAILABLE};
 use crate::outage::{diagnose_cluster, diagnose_store};

@@ -4,10 +4,10 @@ use std::io::Read;
 
 /// How many bytes of a file are read to recognise a backup. A whole cluster backup fits within this
 /// size.
-pub(super) const START_BYTES: u64 = 1 << 20;
+pub const START_BYTES: u64 = 1 << 20;
 
 /// A message for the operator about a backup that is being read.
-pub(crate) enum Notice {
+pub enum Notice {
     /// How far the verification has come.
     Progress(String),
     /// A setting of the backup is read with a different value.
@@ -15,9 +15,10 @@ pub(crate) enum Notice {
 }
 
 /// A kind of backup. A value describes one file.
-pub(crate) trait Backup: Sized + Send + 'static {
+pub trait Backup: Sized + Send + 'static {
     /// "cluster" or "store".
     const KIND: &'static str;
+    /// Whether a terminal would damage the file.
     const IS_BINARY: bool;
 
     /// Recognises a backup of this kind by its first bytes. It may be damaged.

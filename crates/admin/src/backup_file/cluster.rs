@@ -10,23 +10,25 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::kind::{Backup, Notice, START_BYTES};
-use crate::output::format_duration;
+use crate::handle::format_duration;
 
 /// The version of the file format.
 const FORMAT: u64 = 1;
 
 /// The state that is needed to restore a lost cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ClusterBackup {
-    pub(crate) cluster_id: String,
+pub struct ClusterBackup {
+    /// The cluster that the backup is from.
+    pub cluster_id: String,
     /// When the file was written. Empty for a data directory, and before version 0.1.0.
     #[serde(default)]
-    pub(crate) time: String,
+    pub time: String,
     /// The cluster's next token. It is larger than every token issued before the backup.
-    pub(crate) next_token: u64,
-    pub(crate) settings: BTreeMap<String, String>,
+    pub next_token: u64,
+    /// The settings of the cluster.
+    pub settings: BTreeMap<String, String>,
     /// The number of claims, held and waiting.
-    pub(crate) claims: u64,
+    pub claims: u64,
     /// The claims with the longest ttls, the longest first.
     pub(crate) longest: Vec<LongLease>,
 }
@@ -111,7 +113,7 @@ impl Backup for ClusterBackup {
 
 impl ClusterBackup {
     /// Serializes the backup. The checksum covers the compact JSON of `backup`, with sorted keys.
-    pub(crate) fn encode(&self) -> serde_json::Result<String> {
+    pub fn encode(&self) -> serde_json::Result<String> {
         let backup = serde_json::to_value(self)?;
         let checksum = checksum(&backup);
         let document = serde_json::json!({
@@ -142,7 +144,7 @@ impl ClusterBackup {
     }
 
     /// Describes the leases in the backup that can outlast `time`. `None` if there are none.
-    pub(crate) fn leases_longer_than(&self, time: Duration) -> Option<String> {
+    pub fn leases_longer_than(&self, time: Duration) -> Option<String> {
         let longer = self
             .longest
             .iter()
@@ -152,12 +154,12 @@ impl ClusterBackup {
     }
 
     /// The longest ttl in the backup.
-    pub(crate) fn longest_ttl(&self) -> Duration {
+    pub fn longest_ttl(&self) -> Duration {
         Duration::from_millis(self.longest.first().map_or(0, |lease| lease.ttl_plus_lock_delay_ms))
     }
 
     /// Says how long clients may still hold leases.
-    pub(crate) fn describe_ttls(&self) -> String {
+    pub fn describe_ttls(&self) -> String {
         let longest = match self.longest.first() {
             Some(lease) => format!("the longest lease in the backup was {}", lease.describe()),
             None => "the backup has no leases".to_owned(),

@@ -25,7 +25,7 @@ use serde::Serialize;
 use super::kind::{Backup, Notice};
 use super::store_error::BadBackup;
 use super::store_format_1;
-use crate::output::rfc3339;
+use crate::inspector::history::rfc3339;
 
 const HEAD: &[u8] = b"leasehold data backup 2\n";
 /// The start of [`HEAD`] in all versions of the format.
@@ -36,18 +36,21 @@ const REPORT_EVERY: Duration = Duration::from_secs(2);
 
 /// The summary of a store's backup.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
-pub(crate) struct StoreBackup {
-    pub(crate) cluster_id: String,
+pub struct StoreBackup {
+    /// The cluster that the store is bound to.
+    pub cluster_id: String,
     /// Empty in format 1.
-    pub(crate) time: String,
-    pub(crate) keys: u64,
+    pub time: String,
+    /// The number of keys.
+    pub keys: u64,
     /// The number of resources with keys.
-    pub(crate) resources: u64,
+    pub resources: u64,
     /// The total size of the values.
-    pub(crate) bytes: u64,
-    pub(crate) highest_token: u64,
+    pub bytes: u64,
+    /// The highest token that the store has seen.
+    pub highest_token: u64,
     /// The highest floor of the store and of its prefixes.
-    pub(crate) highest_floor: u64,
+    pub highest_floor: u64,
     #[serde(skip)]
     database_id: u64,
     #[serde(skip)]
@@ -101,21 +104,24 @@ impl Backup for StoreBackup {
 }
 
 /// Encodes the parts of a backup for the file.
-pub(crate) struct StoreBackupWriter {
+pub struct StoreBackupWriter {
     /// The start of the file. It is written with the first part, so that a refused backup prints
     /// nothing.
     head: Vec<u8>,
     checksum: u32,
-    pub(crate) summary: StoreBackup,
+    /// The summary of the parts so far.
+    pub summary: StoreBackup,
 }
 
 impl StoreBackupWriter {
-    pub(crate) fn new(time_ms: u64) -> Self {
+    /// Starts a backup with this unix time.
+    pub fn new(time_ms: u64) -> Self {
         let summary = StoreBackup { time: rfc3339(time_ms), ..StoreBackup::default() };
         Self { head: [HEAD, &time_ms.to_le_bytes()].concat(), checksum: 0, summary }
     }
 
-    pub(crate) fn encode(&mut self, part: &pb::BackupResponse) -> Vec<u8> {
+    /// Returns the next bytes of the file.
+    pub fn encode(&mut self, part: &pb::BackupResponse) -> Vec<u8> {
         self.summary.add(part);
         let mut bytes = std::mem::take(&mut self.head);
         bytes.extend((part.encoded_len() as u32).to_le_bytes());
@@ -127,7 +133,7 @@ impl StoreBackupWriter {
 }
 
 /// Reads and checks the parts of a backup of any format.
-pub(crate) struct StoreBackupReader<R> {
+pub struct StoreBackupReader<R> {
     parts: AnyParts<R>,
     summary: StoreBackup,
     /// The store's status at the time of the backup. Format 1 has it only in its last part.
@@ -143,7 +149,7 @@ impl StoreBackupReader<Box<dyn Read + Send>> {
     /// Opens a backup for a restore, which needs the store's status before the entries. `file` is
     /// a second handle of `input`, unless that is a pipe. It is verified first, because a damaged
     /// file must not leave an unfinished restore behind.
-    pub(crate) fn for_restore(
+    pub fn for_restore(
         mut input: impl Read + Send + 'static,
         file: Option<File>,
         report: fn(Notice),
@@ -190,7 +196,7 @@ impl<R: Read> StoreBackupReader<R> {
     }
 
     /// The entries of the next part. `None` after the last key, if the file ends there.
-    pub(crate) fn next_part(&mut self) -> Result<Option<Vec<pb::BackupEntry>>, BadBackup> {
+    pub fn next_part(&mut self) -> Result<Option<Vec<pb::BackupEntry>>, BadBackup> {
         let keys = self.status.as_ref().map_or(0, |status| status.keys);
         let part = match &mut self.parts {
             AnyParts::Format1(parts) => parts.next()?,
