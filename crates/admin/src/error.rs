@@ -1,6 +1,6 @@
 //! [`Error`], the error of every operation of this crate.
 
-use leasehold_types::exit_code;
+use leasehold_types::{StoreRefusal, exit_code};
 
 /// Why an operation failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -29,6 +29,9 @@ pub enum Error {
     /// The arguments conflict with the state of the servers. The text says what to do.
     #[error("{0}")]
     Usage(String),
+    /// A store's status forbids the operation, so nothing was changed. The text says what to do.
+    #[error("{1}")]
+    StoreRefused(Box<StoreRefusal>, String),
     /// An operation failed for another reason. The text says what to do.
     #[error("{0}")]
     Failed(String),
@@ -43,6 +46,7 @@ impl Error {
             Self::WrongService => ("WRONG_SERVER", exit_code::OTHER),
             Self::NoProgress(_) => ("NO_PROGRESS", exit_code::UNAVAILABLE),
             Self::Usage(_) => ("USAGE", exit_code::USAGE),
+            Self::StoreRefused(why, _) => Self::from((**why).clone()).reason_and_exit_code(),
             Self::Failed(_) => ("FAILED", exit_code::OTHER),
         }
     }

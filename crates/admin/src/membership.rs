@@ -1,5 +1,7 @@
 //! Finds the leader, and gets the committed list of members from it.
 
+use std::fmt;
+
 use futures_util::StreamExt;
 use futures_util::future::ready;
 use futures_util::stream::FuturesUnordered;
@@ -24,6 +26,17 @@ pub struct ClusterMembers {
     pub members: Vec<Member>,
     /// False if there was nothing to do.
     pub changed: bool,
+}
+
+impl fmt::Display for ClusterMembers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name = |member: &Member| match member.is_voter {
+            true => member.name.clone(),
+            false => format!("{} (not a voter yet)", member.name),
+        };
+        let names: Vec<String> = self.members.iter().map(name).collect();
+        write!(f, "cluster {}: {}", self.cluster_id, names.join(", "))
+    }
 }
 
 /// The committed members of a cluster, as its leader has confirmed them.

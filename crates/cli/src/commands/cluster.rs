@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::builder::NonEmptyStringValueParser;
 use futures_util::future::{join_all, try_join_all};
 use leasehold_admin::{
-    ClusterBackup, ClusterMembers, Error, GracePeriod, InitOptions, Member, Transfer,
+    Admin, ClusterBackup, ClusterMembers, Error, GracePeriod, InitOptions, Transfer,
 };
 use leasehold_client::{StoreClient, StoreStatus};
 use leasehold_types::{BadField, StoreRefusal, command_line};
@@ -226,12 +226,7 @@ struct RecoveryArgs {
 
 impl Show for ClusterMembers {
     fn text(&self) -> String {
-        let name = |member: &Member| match member.is_voter {
-            true => member.name.clone(),
-            false => format!("{} (not a voter yet)", member.name),
-        };
-        let names: Vec<String> = self.members.iter().map(name).collect();
-        format!("cluster {}: {}", self.cluster_id, names.join(", "))
+        self.to_string()
     }
 }
 
@@ -285,24 +280,20 @@ pub(crate) async fn run(common: &Common, args: &ClusterArgs) -> Result<Exit, Fai
             let mut options =
                 InitOptions { above, grace_period, skips_wait, ..InitOptions::default() };
             let stores =
-                try_join_all(common.store.iter().map(|it| NewStore::fetch_status(common, it)))
-                    .await?;
-            NewStore::check_one_database(&stores)?;
-            stores.iter().try_for_each(NewStore::check_no_restore)?;
-            if after.grace_period.is_none() {
-                options.earlier_leases = stores.iter().find_map(NewStore::earlier_leases);
-            }
+                try_join_all(common.store.iter().map(|it| fetch_status(common, it))).await?;
+            NewStore::check_all(&stores, &mut options)?;
             let members = init(common, nodes, &options).await?;
             output.show(&members)?;
             // Bind the remaining stores even if one is down.
-            let bound = stores.iter().map(|it| it.bind(common, &nodes.nodes, &members));
+            let bound = stores.iter().map(|it| bind(it, common, &nodes.nodes, &members));
             join_all(bound).await.into_iter().collect::<Result<(), _>>()?;
         }
         ClusterCommand::Backup { target, local } => return back_up(common, target, *local).await,
         ClusterCommand::Restore { backup, nodes, after, holders_stopped } => {
             let nodes = &nodes.checked(common)?;
             let backup = read_cluster_backup(backup, common.timeout)?;
-            let options = restore_options(&backup, after, *holders_stopped)?;
+            let options =
+                restore_options(&backup, after.above, after.grace_period, *holders_stopped)?;
             let members = init(common, nodes, &options).await?;
             output.show(&members)?;
             let grace_period = match members.changed {
@@ -400,6 +391,71 @@ fn report_if_unchanged(changed: bool, done: &str) {
     }
 }
 
+/// Waits up to `--timeout`, because a store often starts together with the nodes.
+async fn fetch_status<'a>(common: &Common, address: &'a str) -> Result<NewStore<'a>, Failure> {
+    let client = Common { store: vec![address.to_owned()], ..common.clone() }.store_client("")?;
+    let mut asked = std::pin::pin!(client.status());
+    let status = match timeout(NOTICE_AFTER, &mut asked).await {
+        Ok(status) => status,
+        Err(_) => {
+            say(&format!("leasehold: waiting for the store {address}"));
+            asked.await
+        }
+    };
+    Ok(NewStore { address, client: client.clone(), status: status.map_err(Error::from) })
+}
+
+/// Binds the store if that is safe. Skipping it is not an error, because Docker Compose and
+/// Helm rerun `init`.
+async fn bind(
+    store: &NewStore<'_>,
+    common: &Common,
+    nodes: &[String],
+    cluster: &ClusterMembers,
+) -> Result<(), Failure> {
+    let (address, id) = (store.address, &cluster.cluster_id);
+    let unbound = |error: Error| {
+        let failure = Failure::from(error);
+        let message = format!(
+            "cluster {id} is initialised, but the store {address} may be unbound: {failure}. \
+             When the store runs, repeat this command, or run `{}`",
+            command_line("data adopt", &[id], "")
+        );
+        Failure { message, ..failure }
+    };
+    let (status, admin) = (store.status.clone().map_err(unbound)?, common.admin());
+    if status.cluster_id.is_empty() {
+        match admin
+            .bind_new_store(&store.client, &status, (nodes, cluster))
+            .await
+            .map_err(unbound)?
+        {
+            true => say(&format!("leasehold: the store {address} is bound to the cluster")),
+            false => say(&format!("leasehold: {address}: {}", StoreRefusal::Unbound)),
+        }
+    } else if status.cluster_id != *id {
+        let (presented, cluster_id) = (id.clone(), status.cluster_id);
+        say(&format!(
+            "leasehold: {address}: {}",
+            StoreRefusal::WrongCluster { presented, cluster_id }
+        ));
+    }
+    Ok(())
+}
+
+async fn init(
+    common: &Common,
+    InitialNodes { nodes, single }: &InitialNodes,
+    options: &InitOptions,
+) -> Result<ClusterMembers, Failure> {
+    let members = checked_init(&common.admin(), nodes, *single, options).await?;
+    report_if_unchanged(
+        members.changed,
+        &format!("cluster {} is already initialised", members.cluster_id),
+    );
+    Ok(members)
+}
+
 /// A store of `--store`, with its status from before the initialisation.
 struct NewStore<'a> {
     address: &'a str,
@@ -407,51 +463,44 @@ struct NewStore<'a> {
     status: Result<StoreStatus, Error>,
 }
 
-impl<'a> NewStore<'a> {
-    /// Waits up to `--timeout`, because a store often starts together with the nodes.
-    async fn fetch_status(common: &Common, address: &'a str) -> Result<Self, Failure> {
-        let client =
-            Common { store: vec![address.to_owned()], ..common.clone() }.store_client("")?;
-        let mut asked = std::pin::pin!(client.status());
-        let status = match timeout(NOTICE_AFTER, &mut asked).await {
-            Ok(status) => status,
-            Err(_) => {
-                say(&format!("leasehold: waiting for the store {address}"));
-                asked.await
-            }
-        };
-        Ok(Self { address, client: client.clone(), status: status.map_err(Error::from) })
+impl NewStore<'_> {
+    /// Fails if the stores forbid an initialisation. Notes in `options` if they have seen a token.
+    fn check_all(stores: &[Self], options: &mut InitOptions) -> Result<(), Error> {
+        Self::check_one_database(stores)?;
+        stores.iter().try_for_each(Self::check_no_restore)?;
+        if options.grace_period.is_none() {
+            options.earlier_leases = stores.iter().find_map(Self::earlier_leases);
+        }
+        Ok(())
     }
 
     /// Fails if two of the stores that have responded use different databases.
-    fn check_one_database(stores: &[Self]) -> Result<(), Failure> {
+    fn check_one_database(stores: &[Self]) -> Result<(), Error> {
         let mut known = stores.iter().filter_map(|it| Some((it.address, it.status.as_ref().ok()?)));
         let Some((first, status)) = known.next() else { return Ok(()) };
         let Some((other, _)) = known.find(|(_, it)| it.database_id != status.database_id) else {
             return Ok(());
         };
-        Err(Failure {
-            message: format!(
-                "the stores {first} and {other} do not have the same database, so one could accept \
-                 a token that the other has refused; nothing was changed. Pass only one of them in \
-                 --store, or keep the data of both in one PostgreSQL database"
-            ),
-            ..Error::from(StoreRefusal::WrongDatabase).into()
-        })
+        let message = format!(
+            "the stores {first} and {other} do not have the same database, so one could accept a \
+             token that the other has refused; nothing was changed. Pass only one of them in \
+             --store, or keep the data of both in one PostgreSQL database"
+        );
+        Err(Error::StoreRefused(StoreRefusal::WrongDatabase.into(), message))
     }
 
     /// Fails if the store has only a part of a backup.
-    fn check_no_restore(&self) -> Result<(), Failure> {
+    fn check_no_restore(&self) -> Result<(), Error> {
         if !self.status.as_ref().is_ok_and(|it| it.is_restore_unfinished) {
             return Ok(());
         }
-        let failure = Failure::from(StoreRefusal::RestoreUnfinished);
+        let refusal = StoreRefusal::RestoreUnfinished;
         let message = format!(
-            "{}: {failure}. Nothing was changed. If the restore needs a new cluster, initialise \
+            "{}: {refusal}. Nothing was changed. If the restore needs a new cluster, initialise \
              that without --store",
             self.address
         );
-        Err(Failure { message, ..failure })
+        Err(Error::StoreRefused(refusal.into(), message))
     }
 
     /// Returns a message if the store has seen a token, which shows that an earlier cluster
@@ -462,55 +511,18 @@ impl<'a> NewStore<'a> {
         (status.highest_token > 0 || status.highest_prefix_floor > 0)
             .then(|| format!("the store {address} has seen the token {token}"))
     }
-
-    /// Binds the store if that is safe. Skipping it is not an error, because Docker Compose and
-    /// Helm rerun `init`.
-    async fn bind(
-        &self,
-        common: &Common,
-        nodes: &[String],
-        cluster: &ClusterMembers,
-    ) -> Result<(), Failure> {
-        let (address, id) = (self.address, &cluster.cluster_id);
-        let unbound = |error: Error| {
-            let failure = Failure::from(error);
-            let message = format!(
-                "cluster {id} is initialised, but the store {address} may be unbound: {failure}. \
-                 When the store runs, repeat this command, or run `{}`",
-                command_line("data adopt", &[id], "")
-            );
-            Failure { message, ..failure }
-        };
-        let (status, admin) = (self.status.clone().map_err(unbound)?, common.admin());
-        if status.cluster_id.is_empty() {
-            match admin
-                .bind_new_store(&self.client, &status, (nodes, cluster))
-                .await
-                .map_err(unbound)?
-            {
-                true => say(&format!("leasehold: the store {address} is bound to the cluster")),
-                false => say(&format!("leasehold: {address}: {}", StoreRefusal::Unbound)),
-            }
-        } else if status.cluster_id != *id {
-            let (presented, cluster_id) = (id.clone(), status.cluster_id);
-            say(&format!(
-                "leasehold: {address}: {}",
-                StoreRefusal::WrongCluster { presented, cluster_id }
-            ));
-        }
-        Ok(())
-    }
 }
 
 /// Initialises a cluster, unless the command looks like a mistake that would cause split brain.
-async fn init(
-    common: &Common,
-    InitialNodes { nodes, single }: &InitialNodes,
+async fn checked_init(
+    admin: &Admin,
+    nodes: &[String],
+    single: bool,
     options: &InitOptions,
-) -> Result<ClusterMembers, Failure> {
-    match (nodes.as_slice(), single) {
+) -> Result<ClusterMembers, Error> {
+    match (nodes, single) {
         ([node], false) => {
-            return Err(Failure::usage(format!(
+            return Err(Error::Usage(format!(
                 "{node} alone would form a separate cluster, which grants leases independently of \
                  the other nodes. List all nodes in one command. If a cluster exists, use \
                  `leasehold cluster replace` for a member that lost its disk, or `leasehold \
@@ -520,40 +532,36 @@ async fn init(
         ([_, _, ..], true) => {
             let why =
                 format!("--single is for one node, but {} are given; omit --single", nodes.len());
-            return Err(Failure::usage(why));
+            return Err(Error::Usage(why));
         }
         _ => {}
     }
-    let members = common.admin().init(nodes, options).await?;
-    if *single && members.members.len() > 1 {
-        return Err(Failure::usage(format!(
-            "{} already belongs to a multi-node cluster, {}; check the address",
-            nodes[0],
-            members.text()
+    let members = admin.init(nodes, options).await?;
+    if single && members.members.len() > 1 {
+        return Err(Error::Usage(format!(
+            "{} already belongs to a multi-node cluster, {members}; check the address",
+            nodes[0]
         )));
     }
-    report_if_unchanged(
-        members.changed,
-        &format!("cluster {} is already initialised", members.cluster_id),
-    );
     Ok(members)
 }
 
 /// The options for a cluster that is restored from `backup`.
 fn restore_options(
     backup: &ClusterBackup,
-    after: &RecoveryArgs,
+    above: u64,
+    grace_period: Option<Duration>,
     holders_stopped: bool,
-) -> Result<InitOptions, Failure> {
-    let Some(grace_period) = after.grace_period else {
-        return Err(Failure::usage(format!(
+) -> Result<InitOptions, Error> {
+    let Some(grace_period) = grace_period else {
+        return Err(Error::Usage(format!(
             "--grace-period is missing: pass the time after which no client can still hold a lease \
              of the lost cluster. Leases granted after the backup are not in it; {}",
             backup.describe_ttls()
         )));
     };
     if let Some(longer) = backup.leases_longer_than(grace_period).filter(|_| !holders_stopped) {
-        return Err(Failure::usage(format!(
+        return Err(Error::Usage(format!(
             "--grace-period {} is too short, because these leases may still be held after it ends: \
              {longer}. Use --grace-period {}, or stop their holders and add --holders-stopped",
             format_duration(grace_period),
@@ -561,7 +569,7 @@ fn restore_options(
         )));
     }
     Ok(InitOptions {
-        above: after.above.max(backup.next_token.saturating_sub(1)),
+        above: above.max(backup.next_token.saturating_sub(1)),
         grace_period: Some(grace_period),
         // The operator has chosen the grace period for the leases of this lost cluster.
         skips_wait: true,
