@@ -25,8 +25,7 @@ pub struct ClusterBackup {
     pub time: String,
     /// The cluster's next token. It is larger than every token issued before the backup.
     pub next_token: u64,
-    /// The settings of the cluster.
-    pub settings: BTreeMap<String, String>,
+    pub(crate) settings: BTreeMap<String, String>,
     /// The number of claims, held and waiting.
     pub claims: u64,
     /// The claims with the longest ttls, the longest first.
@@ -144,7 +143,7 @@ impl ClusterBackup {
     }
 
     /// Describes the leases in the backup that can outlast `time`. `None` if there are none.
-    pub fn leases_longer_than(&self, time: Duration) -> Option<String> {
+    pub(crate) fn leases_longer_than(&self, time: Duration) -> Option<String> {
         let longer = self
             .longest
             .iter()
@@ -154,12 +153,12 @@ impl ClusterBackup {
     }
 
     /// The longest ttl in the backup.
-    pub fn longest_ttl(&self) -> Duration {
+    pub(crate) fn longest_ttl(&self) -> Duration {
         Duration::from_millis(self.longest.first().map_or(0, |lease| lease.ttl_plus_lock_delay_ms))
     }
 
     /// Says how long clients may still hold leases.
-    pub fn describe_ttls(&self) -> String {
+    pub(crate) fn describe_ttls(&self) -> String {
         let longest = match self.longest.first() {
             Some(lease) => format!("the longest lease in the backup was {}", lease.describe()),
             None => "the backup has no leases".to_owned(),
