@@ -65,7 +65,7 @@ class BaseClient:
                 the cluster that answers.
             holder: A human-readable holder name. Default: "host/pid/python".
             timeout: The limit for a request with its retries, in seconds or as a timedelta. The wait of an acquire
-                does not count. After a timeout, the client takes up to 2 s more to diagnose the cause.
+                does not count.
             ca: The PEM file with the CA of the nodes' certificates. It enables TLS. Default: LEASEHOLD_CA.
             cert: The PEM file with this client's certificate. Default: LEASEHOLD_CERT.
             key: The PEM file with the key of that certificate. Default: LEASEHOLD_KEY.

@@ -49,14 +49,19 @@ impl Call {
         }
     }
 
-    /// Runs the future as a task. Use it for futures that do network IO. See [`as_task`].
+    /// Runs a future that does network IO as a task, because its timeouts must not expire while
+    /// Python waits for the GIL. The task starts at the first poll, and is aborted with the call.
     pub(crate) fn spawn<T>(
         future: impl Future<Output = Result<T, Failure>> + Send + 'static,
     ) -> Self
     where
         T: for<'py> IntoPyObject<'py> + Send + 'static,
     {
-        Self::new(as_task(future))
+        Self::new(async move {
+            let mut task = JoinSet::new();
+            task.spawn(future);
+            join(&mut task).await
+        })
     }
 }
 
@@ -73,16 +78,6 @@ pub(crate) fn finish() -> Option<Call> {
         done.await;
         PyResult::Ok(())
     }))
-}
-
-/// Runs a future as a task, because its timeouts must not expire while Python waits for the GIL.
-/// The task starts at the first poll, and is aborted when the returned future is dropped.
-pub(crate) async fn as_task<T: Send + 'static>(
-    future: impl Future<Output = T> + Send + 'static,
-) -> T {
-    let mut task = JoinSet::new();
-    task.spawn(future);
-    join(&mut task).await
 }
 
 /// Waits for the only task of a set. Cancel safe.

@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use leasehold_admin::ServerKind;
 use leasehold_client::internal::{abandon_all, runs_under_lock, with_causes};
 use leasehold_client::types::{ClaimAnswer, ClaimState, Note, Refusal};
 use leasehold_client::{self as library, AcquireBuilder, ClientConfig, Error, LeaseGuard};
@@ -21,7 +20,6 @@ use crate::error::{Failure, to_python};
 use crate::lease::{Lease, Shared};
 use crate::nesting::{in_own_blocks, own_leases};
 use crate::process::{Local, Process};
-use crate::servers::Servers;
 use crate::shards::{Shards, ShardsRequest};
 
 /// The attributes of `Settings` in Python.
@@ -111,9 +109,9 @@ impl Client {
     #[new]
     fn new(settings: Settings, holder: String) -> PyResult<Self> {
         let config = ClientConfig { holder, ..settings.into_config()? };
-        let servers = Servers::new(ServerKind::Node, &config);
+        let timeout = config.request_timeout;
         let client = library::Client::new(config).map_err(to_python)?;
-        Ok(Self(Local::new(Arc::new(Shared { client, servers, flush: OnceLock::new() }))))
+        Ok(Self(Local::new(Arc::new(Shared { client, timeout, flush: OnceLock::new() }))))
     }
 
     fn acquire(
@@ -150,30 +148,30 @@ impl Client {
     }
 
     fn get(&self, resource: String) -> PyResult<Call> {
-        let (client, servers) = (self.0.get()?.client.clone(), self.servers()?);
-        Ok(Call::spawn(servers.explain(async move {
+        let client = self.0.get()?.client.clone();
+        Ok(Call::spawn(async move {
             let status = client.get(&resource).await?;
             let oldest = status.lease.iter().map(|lease| holder(lease, &status.note));
             let others = status.other_leases.iter().map(|other| holder(&other.lease, &other.note));
             Ok(oldest.chain(others).flatten().collect::<Vec<_>>())
-        })))
+        }))
     }
 
     fn list(&self, prefix: String) -> PyResult<Call> {
-        let (client, servers) = (self.0.get()?.client.clone(), self.servers()?);
-        Ok(Call::spawn(servers.explain(async move {
+        let client = self.0.get()?.client.clone();
+        Ok(Call::spawn(async move {
             let rows = client.list(&prefix).await?.resources.into_iter().map(|status| {
                 let oldest = status.lease.and_then(|lease| holder(&lease, &status.note));
                 (status.resource.to_string(), oldest, status.holder_count, status.queue_length)
             });
             Ok(rows.collect::<Vec<_>>())
-        })))
+        }))
     }
 
     fn observe(&self, resource: &str) -> PyResult<Observer> {
         let observer = Arc::new(Mutex::new(self.0.get()?.client.observe(resource)));
         let slot = resource.rsplit_once('#').and_then(|(_, number)| number.parse().ok());
-        Ok(Observer { state: Local::new((observer, Arc::default(), self.servers()?)), slot })
+        Ok(Observer { state: Local::new((observer, Arc::default())), slot })
     }
 
     fn stats(&self) -> PyResult<Stats> {
@@ -202,7 +200,7 @@ impl Client {
 
     fn close(&self) -> PyResult<Call> {
         let client = self.0.get()?.client.clone();
-        Ok(Call::new(self.servers()?.explain(async move { client.close().await })))
+        Ok(Call::new(async move { client.close().await.map_err(Failure::from) }))
     }
 }
 
@@ -214,9 +212,9 @@ impl Client {
         let shared = self.flush_at_exit()?;
         Ok(Call::new(async move {
             let lease = |guard| Lease::new(guard, Arc::clone(&shared));
-            match Arc::clone(&shared.servers).explain(guards).await {
+            match guards.await {
                 Ok(guards) => Ok(guards.into_iter().map(lease).collect::<Vec<_>>()),
-                Err(failure) => Err(mention_own_lease(&shared.client, failure).await),
+                Err(error) => Err(mention_own_lease(&shared.client, error.into()).await),
             }
         }))
     }
@@ -229,10 +227,6 @@ impl Client {
             process.defer(async move { _ = client.flush().await })
         });
         Ok(shared)
-    }
-
-    fn servers(&self) -> PyResult<Arc<Servers>> {
-        Ok(Arc::clone(&self.0.get()?.servers))
     }
 }
 
@@ -254,20 +248,20 @@ type NextLeader = Arc<Mutex<JoinSet<Result<Option<library::Leader>, Error>>>>;
 /// no change is lost.
 #[pyclass(frozen)]
 pub(crate) struct Observer {
-    state: Local<(Arc<Mutex<library::Observer>>, NextLeader, Arc<Servers>)>,
+    state: Local<(Arc<Mutex<library::Observer>>, NextLeader)>,
     slot: Option<u32>,
 }
 
 #[pymethods]
 impl Observer {
     fn next(&self) -> PyResult<Call> {
-        let ((observer, task, servers), slot) = (self.state.get()?.clone(), self.slot);
-        Ok(Call::new(servers.explain(async move {
+        let ((observer, task), slot) = (self.state.get()?.clone(), self.slot);
+        Ok(Call::new(async move {
             let mut task = task.lock().await;
             if task.is_empty() {
                 task.spawn(async move { observer.lock().await.next().await });
             }
-            Ok(join(&mut task).await?.map(|leader| -> Holder {
+            Ok::<_, Failure>(join(&mut task).await?.map(|leader| -> Holder {
                 (
                     leader.holder.to_string(),
                     leader.token.get(),
@@ -276,7 +270,7 @@ impl Observer {
                     false,
                 )
             }))
-        })))
+        }))
     }
 }
 

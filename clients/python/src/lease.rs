@@ -15,12 +15,11 @@ use crate::call::{Call, duration};
 use crate::error::{Failure, lost};
 use crate::grant::Grant;
 use crate::process::{Deferred, Local, is_exiting};
-use crate::servers::Servers;
 
 /// Shared by a client, its acquires and its leases.
 pub(crate) struct Shared {
     pub(crate) client: leasehold_client::Client,
-    pub(crate) servers: Arc<Servers>,
+    pub(crate) timeout: Duration,
     /// Flushes pending releases and cancellations at exit.
     pub(crate) flush: OnceLock<Deferred>,
 }
@@ -73,13 +72,12 @@ impl SharedGuard {
         answer: F,
         wait: Wait,
     ) -> impl Future<Output = Result<(), Failure>> + use<F> {
-        let (guard, servers) = (self.guard(), Arc::clone(&self.shared.servers));
-        let limit = servers.timeout;
+        let (guard, limit) = (self.guard(), self.shared.timeout);
         let loss = guard.check().err().filter(|loss| loss.reason != LostReason::Released);
-        let answer = servers.explain(async move {
+        let answer = async move {
             let why = || format!("the release got no response within {limit:?}");
-            timeout(limit, answer).await.map_err(|_| Fault::OutcomeUnknown { why: why() })?
-        });
+            Ok(timeout(limit, answer).await.map_err(|_| Fault::OutcomeUnknown { why: why() })??)
+        };
         let remaining = match wait {
             Wait::UntilTimeout => Duration::MAX,
             Wait::WhileValid => guard.bound().remaining(&MachineClock.read()),
@@ -224,8 +222,7 @@ impl Lease {
 
     fn set_note(&self, note: String) -> PyResult<Call> {
         let held = Arc::clone(self.valid()?);
-        let servers = Arc::clone(&held.shared.servers);
-        Ok(Call::spawn(servers.explain(async move { held.guard().set_note(&note).await })))
+        Ok(Call::spawn(async move { Ok(held.guard().set_note(&note).await?) }))
     }
 }
 

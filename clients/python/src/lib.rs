@@ -15,7 +15,6 @@ mod lease;
 mod log;
 mod nesting;
 mod process;
-mod servers;
 mod shards;
 mod sql;
 mod store;

@@ -38,7 +38,7 @@ def new_node(directory, settings=""):
 
 
 def expect_error(call, *words):
-    """Retries the call, because on a busy machine the cause can be "no answer"."""
+    """Retries the call, because on a busy machine the cause can be a timeout."""
 
     def has_words():
         with pytest.raises(Unavailable) as raised:
@@ -64,12 +64,12 @@ def test_a_store_with_tls_accepts_the_proof_of_a_lease(secured):
             assert json.load(answer)["mark"]["token"] == str(lease.token)
 
 
-def test_a_tls_error_identifies_the_wrong_setting(cluster, secured):
+def test_a_tls_error_identifies_the_wrong_setting_or_address(cluster, secured):
     node, _, tls = secured
     plain = cluster.endpoints[0]
-    expect_error(lambda: Client(node, timeout=0.3).acquire("b"), f"the server seems to use TLS ({node}); pass `ca`")
-    expect_error(lambda: Client(node, timeout=0.3, ca=tls["ca"]).get("b"), node, "`cert`", "`key`")
-    expect_error(lambda: next(Client(plain, timeout=0.3, **tls).observe("b")), plain, "omit `ca`")
+    expect_error(lambda: Client(node, timeout=0.3).acquire("b"), "the server seems to use TLS", "LEASEHOLD_CA")
+    expect_error(lambda: Client(node, timeout=0.3, ca=tls["ca"]).get("b"), "LEASEHOLD_CERT", "LEASEHOLD_KEY")
+    expect_error(lambda: Client(plain, timeout=0.3, **tls).acquire("b"), plain)
 
 
 def test_each_error_of_a_client_without_a_ca_or_with_an_untrusted_certificate_has_a_hint(secured, directory):
@@ -135,15 +135,11 @@ def test_a_wrong_cluster_id_is_not_an_outage_that_a_retry_could_end(cluster, res
     assert (type(raised.value), raised.value.reason) == (Error, "OTHER_CLUSTER")
 
 
-def test_a_connection_error_lists_each_failed_address_with_its_cause(cluster, client, resource, directory):
-    dead, node, empty = f"127.0.0.1:{free_port()}", cluster.endpoints[0], new_node(directory).address
-    causes = [f"connection refused ({dead})", f"not a lease node ({cluster.store})", "do not belong to a cluster"]
-    expect_error(lambda: Client([dead, cluster.store, empty], timeout=0.3).acquire(resource), *causes, "`endpoints`")
-    for address, cause in ((dead, "connection refused"), (node, "it is a lease node, not a store")):
-        with client.acquire(f"{resource}/{address}", ttl=300) as lease:
-            fenced = Store(address, timeout=0.3).fenced(lease)
-            for call in (lambda: fenced.put("key", "value"), lambda: fenced.get("key")):
-                expect_error(call, f"the store does not respond: {cause} ({address})", "`addresses`")
+def test_a_connection_error_has_its_cause(cluster, resource):
+    dead = f"127.0.0.1:{free_port()}"
+    expect_error(lambda: Client(dead, timeout=0.3).acquire(resource), dead, "refused")
+    expect_error(lambda: Store(dead, timeout=0.3).get(resource, "key"), "refused")
+    expect_error(lambda: Store(cluster.endpoints[0], timeout=0.3).get(resource, "key"), "does not know this call")
 
 
 def test_an_acquire_without_a_timeout_logs_why_the_cluster_is_unavailable(start):

@@ -40,8 +40,8 @@ impl Admin {
     /// An inspector for the cluster at the endpoints, and for the stores at these addresses. Either
     /// list may be empty.
     ///
-    /// `read_dates` parses this client's certificates. It is an argument, so that the Python
-    /// package builds no X.509 parser.
+    /// `read_dates` parses this client's certificates. It is an argument, because the X.509 parser
+    /// is in `leasehold-host`, which this crate may not use.
     pub fn inspector(&self, stores: &[String], read_dates: CertificateDatesFn) -> Inspector {
         let known = Mutex::default();
         Inspector { admin: self.clone(), stores: stores.to_vec(), read_dates, known }
