@@ -19,7 +19,7 @@ use crate::engine::redb::storage::Storage;
 use crate::engine::redb::verify::verify_directory;
 use crate::engine::{AnyError, Counters, Engine, Lookup, PostgresConfig, postgres};
 use crate::execution::Execution;
-use crate::rules::{Confirmation, Page, Query, Request, Restore, WriteResult};
+use crate::rules::{Confirmation, Page, Query, Request, RequestResult, Restore, WriteResult};
 
 /// A handle to an open store. Cheap to clone. The store closes when the last handle is dropped, but
 /// only [`Self::stop`] reports errors.
@@ -120,7 +120,7 @@ impl Store {
         &self,
         source: Source,
         request: Request,
-    ) -> Result<WriteResult, Problem> {
+    ) -> Result<RequestResult, Problem> {
         if let (
             Request::Adopt { cluster_id, .. } | Request::Restore(Restore { cluster_id, .. }),
             Some(configured),
@@ -144,7 +144,8 @@ impl Store {
     /// Applies a write without asking the cluster about its token, and returns when it is durable.
     /// Dropping the future does not cancel it.
     pub async fn write(&self, write: CheckedWrite) -> Result<WriteResult, Problem> {
-        self.engine.apply(Source::NODE, Request::Write(write, Confirmation::Unneeded)).await
+        let request = Request::Write(write, Confirmation::Unneeded);
+        Ok(self.engine.apply(Source::NODE, request).await?.into_write())
     }
 
     /// Reads one page of keys.

@@ -23,7 +23,7 @@ use leasehold_limits::Limit;
 use leasehold_types::{ClusterId, Fault, FencingToken, Source};
 
 use crate::rules::{
-    BackupEntry, Counter, Metadata, Page, Query, Request, RestoreProgress, WriteResult,
+    BackupEntry, Counter, Metadata, Page, Query, Request, RequestResult, RestoreProgress,
 };
 use activity::Activity;
 use queue::{PendingOutcome, StreamState};
@@ -44,7 +44,7 @@ pub(crate) trait Engine: Debug + Send + Sync {
 
     /// Applies a request. Fails with `QUEUE_FULL` immediately if too many requests wait. Dropping
     /// the future does not cancel the request.
-    async fn apply(&self, source: Source, request: Request) -> Result<WriteResult, Problem>;
+    async fn apply(&self, source: Source, request: Request) -> Result<RequestResult, Problem>;
 
     /// Queues a streamed request, and waits for capacity instead of failing. The requests of one
     /// stream are applied in the order in which they were queued.

@@ -22,7 +22,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::health::Health;
 use crate::fault::StorageFault;
-use crate::rules::{Outcome, Page, Query, Request, WriteResult};
+use crate::rules::{Outcome, Page, Query, Request, RequestResult};
 
 /// Requests above this size go to the queues for large requests.
 const SMALL_BYTES_MAX: usize = 16 << 10;
@@ -48,7 +48,7 @@ pub(super) struct Job {
     pub(super) read: Option<(Arc<Query>, oneshot::Sender<Page>)>,
     is_large: bool,
     stream: Option<InFlightGuard>,
-    reply: oneshot::Sender<Result<WriteResult, Problem>>,
+    reply: oneshot::Sender<Result<RequestResult, Problem>>,
 }
 
 impl Job {
@@ -62,7 +62,7 @@ impl Job {
     }
 
     /// Sends the outcome. The write stays applied even if the client has disconnected.
-    pub(super) fn answer(self, outcome: Outcome) {
+    pub(super) fn answer(self, outcome: Outcome<RequestResult>) {
         let _hung_up = self.reply.send(outcome.map_err(Problem::from));
     }
 
@@ -78,17 +78,17 @@ impl Job {
 
 /// The pending outcome of a queued request.
 #[derive(Debug)]
-pub(crate) struct PendingOutcome(oneshot::Receiver<Result<WriteResult, Problem>>);
+pub(crate) struct PendingOutcome(oneshot::Receiver<Result<RequestResult, Problem>>);
 
 impl PendingOutcome {
     /// An outcome that is already known.
-    pub(crate) fn ready(outcome: Result<WriteResult, Problem>) -> Self {
+    pub(crate) fn ready(outcome: Result<RequestResult, Problem>) -> Self {
         let (reply, pending) = oneshot::channel();
         reply.send(outcome).expect("the receiver is alive");
         Self(pending)
     }
 
-    pub(crate) async fn outcome(self) -> Result<WriteResult, Problem> {
+    pub(crate) async fn outcome(self) -> Result<RequestResult, Problem> {
         let why = "the writer stopped before it responded";
         self.0.await.unwrap_or_else(|_| Err(Fault::OutcomeUnknown { why: why.into() }.into()))
     }

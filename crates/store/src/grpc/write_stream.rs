@@ -20,7 +20,7 @@ use tonic::{Request, Status, Streaming};
 
 use crate::engine::queue::{PendingOutcome, StreamState, broken_stream};
 use crate::pipeline::{FencedWrite, Pipeline, RequestInfo};
-use crate::rules::Confirmation;
+use crate::rules::{Confirmation, RequestResult};
 use crate::witness::{Testimony, database_changed};
 
 /// Limit on the writes of one stream that were read but not yet answered.
@@ -75,7 +75,7 @@ pub(super) fn serve(
             let outcome = async {
                 let (pending, resource, testimony) = write.map_err(|problem| *problem)?;
                 let explain = |it| shared.0.explain(&shared.1, &resource, testimony, it);
-                pending.outcome().await.map_err(explain)
+                pending.outcome().await.map(RequestResult::into_write).map_err(explain)
             };
             let outcome = outcome.await;
             let outcome = shared.0.finish::<pb::WriteRequest>(&shared.1, ticket, None, outcome);

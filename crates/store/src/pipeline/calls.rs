@@ -18,8 +18,8 @@ use super::fenced::{Fenced, FencedWrite};
 use super::{Answer, Call, Operation, Pipeline};
 use crate::engine::{Backup, Counters};
 use crate::rules::{
-    BackupEntry, Entry, LowerFloor, Prune, PruneResult, Query, Request, Reset, Restore,
-    RestoreStep, WriteResult, check_cluster,
+    BackupEntry, Entry, LowerFloor, Prune, PruneResult, Query, Request, RequestResult, Reset,
+    Restore, RestoreStep, WriteResult, check_cluster,
 };
 
 /// The largest revision in a backup. It leaves room in PostgreSQL's `bigint` to skip revisions.
@@ -155,7 +155,7 @@ impl Call for pb::AdoptRequest {
         })
     }
 
-    fn encode(_: WriteResult, _: &Context) -> Self::Response {
+    fn encode(_: RequestResult, _: &Context) -> Self::Response {
         pb::AdoptResponse {}
     }
 }
@@ -175,7 +175,7 @@ impl Call for pb::ResetMarkRequest {
         }))
     }
 
-    fn encode(_: WriteResult, _: &Context) -> Self::Response {
+    fn encode(_: RequestResult, _: &Context) -> Self::Response {
         pb::ResetMarkResponse {}
     }
 }
@@ -202,7 +202,7 @@ impl Call for pb::LowerFloorRequest {
         }))
     }
 
-    fn encode(_: WriteResult, _: &Context) -> Self::Response {
+    fn encode(_: RequestResult, _: &Context) -> Self::Response {
         pb::LowerFloorResponse {}
     }
 }
@@ -342,7 +342,7 @@ impl Call for pb::RestoreRequest {
         let step =
             match step.ok_or_else(|| BadField::new("step", "nothing", "begin, part or finish"))? {
                 Step::Begin(pb::RestoreBegin { previous_restore_id: previous_id }) => {
-                    RestoreStep::Begin { previous_id, discarded: Default::default() }
+                    RestoreStep::Begin { previous_id }
                 }
                 Step::Part(pb::RestorePart { entries }) => RestoreStep::Part(
                     entries.into_iter().map(check_backup_entry).collect::<Result<_, _>>()?,

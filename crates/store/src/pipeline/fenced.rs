@@ -5,7 +5,7 @@ use leasehold_host::Context;
 use leasehold_types::{CheckedWrite, GrantProof, ResourceName};
 
 use super::{Operation, Pipeline};
-use crate::rules::{Page, Query, Request, WriteResult, request_bytes};
+use crate::rules::{Page, Query, Request, RequestResult, WriteResult, request_bytes};
 use crate::witness::{Presented, Testimony};
 
 /// An operation, and the proof that came with its token.
@@ -56,7 +56,8 @@ impl Operation for FencedWrite {
 
     async fn run(self, pipeline: &Pipeline, context: &Context) -> Result<WriteResult, Problem> {
         let (request, resource, testimony) = self.with_testimony(pipeline, context).await;
-        let outcome = pipeline.store.apply(context.source(), request).await;
+        let outcome =
+            pipeline.store.apply(context.source(), request).await.map(RequestResult::into_write);
         outcome.map_err(|problem| pipeline.explain(context, &resource, testimony, problem))
     }
 }

@@ -12,8 +12,8 @@ mod calls;
 mod diagnostics;
 mod fenced;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use leasehold_access::rpcs::{self, Rpc};
@@ -29,7 +29,7 @@ use parking_lot::Mutex;
 
 use crate::execution::Execution;
 use crate::rules::{
-    LowerFloor, Prune, PruneResult, Request, Reset, Restore, RestoreStep, WriteResult,
+    LowerFloor, Prune, PruneResult, Request, RequestResult, Reset, Restore, RestoreStep,
     check_cluster,
 };
 use crate::store::Store;
@@ -220,7 +220,7 @@ impl Pipeline {
 }
 
 impl Operation for Request {
-    type Answer = WriteResult;
+    type Answer = RequestResult;
 
     fn audit(&self, context: &Context) -> Option<AuditGuard> {
         let (what, details) = match self {
@@ -244,7 +244,11 @@ impl Operation for Request {
         Some(AuditGuard::begin(context, what, self.resource(), &details))
     }
 
-    async fn run(mut self, pipeline: &Pipeline, context: &Context) -> Result<WriteResult, Problem> {
+    async fn run(
+        mut self,
+        pipeline: &Pipeline,
+        context: &Context,
+    ) -> Result<RequestResult, Problem> {
         if let Self::Adopt { counter_id, .. } = &mut self {
             *counter_id = pipeline.witness.random().max(1);
         }
@@ -272,9 +276,7 @@ impl Operation for Prune {
     }
 
     async fn run(self, pipeline: &Pipeline, context: &Context) -> Result<PruneResult, Problem> {
-        let result = Arc::new(OnceLock::new());
-        Request::Prune(self, result.clone()).run(pipeline, context).await?;
-        Ok(result.get().cloned().expect("the engine fills it in before it answers"))
+        Ok(Request::Prune(self).run(pipeline, context).await?.into_prune())
     }
 }
 
@@ -295,11 +297,7 @@ impl Operation for Restore {
     }
 
     async fn run(self, pipeline: &Pipeline, context: &Context) -> Result<u64, Problem> {
-        let discarded = match &self.step {
-            RestoreStep::Begin { discarded, .. } => discarded.clone(),
-            _ => Arc::default(),
-        };
-        Request::Restore(self).run(pipeline, context).await?;
-        Ok(discarded.load(Ordering::Relaxed))
+        let result = Request::Restore(self).run(pipeline, context).await?;
+        Ok(if let RequestResult::Restore { discarded } = result { discarded } else { 0 })
     }
 }

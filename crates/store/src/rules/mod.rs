@@ -21,7 +21,8 @@ pub use query::Page;
 pub(crate) use query::{Query, end_of};
 pub use request::WriteResult;
 pub(crate) use request::{
-    Confirmation, LowerFloor, Outcome, Prune, PruneResult, Request, Reset, request_bytes,
+    Confirmation, LowerFloor, Outcome, Prune, PruneResult, Request, RequestResult, Reset,
+    request_bytes,
 };
 pub(crate) use restore::{Restore, RestoreProgress, RestoreStep};
 
@@ -145,7 +146,7 @@ pub(crate) fn decide<'a>(
         Request::Write(CheckedWrite { cluster_id, .. }, _) | Request::Raise { cluster_id, .. } => {
             cluster_id.as_ref()
         }
-        Request::Prune(prune, _) => Some(&prune.cluster_id),
+        Request::Prune(prune) => Some(&prune.cluster_id),
         Request::LowerFloor(lower) => Some(&lower.cluster_id),
         Request::Counter(change) => Some(&change.cluster_id),
         Request::Reset(_) => None,

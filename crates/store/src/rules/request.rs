@@ -1,7 +1,5 @@
 //! Requests that change the store, and their outcomes.
 
-use std::sync::{Arc, OnceLock};
-
 use leasehold_api::Problem;
 use leasehold_fence::{Floor, Mark};
 use leasehold_types::{
@@ -39,9 +37,8 @@ pub(crate) enum Request {
     Reset(Reset),
     /// Lower a mistyped floor.
     LowerFloor(LowerFloor),
-    /// Raise the floor of a prefix, and delete high-water marks below it. The engine fills in the
-    /// result.
-    Prune(Prune, Arc<OnceLock<PruneResult>>),
+    /// Raise the floor of a prefix, and delete high-water marks below it.
+    Prune(Prune),
     /// Run one step of a restore.
     Restore(Restore),
     /// Advance the counter, or unbind the store.
@@ -199,7 +196,7 @@ impl Request {
             Self::Write(write, _) => write.token,
             Self::Raise { token, .. }
             | Self::Adopt { first_token: token, .. }
-            | Self::Prune(Prune { floor: token, .. }, _)
+            | Self::Prune(Prune { floor: token, .. })
             | Self::LowerFloor(LowerFloor { to: token, .. })
             | Self::Restore(Restore { step: RestoreStep::Finish { floor: token, .. }, .. })
             | Self::Reset(Reset { to: token, .. }) => *token,
@@ -234,4 +231,23 @@ impl WriteResult {
     pub(crate) const NONE: Self = Self { mark: Mark::NONE, revision: 0 };
 }
 
-pub(crate) type Outcome = Result<WriteResult, StoreRefusal>;
+/// What an engine returns for an accepted request.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum RequestResult {
+    Write(WriteResult),
+    Prune(PruneResult),
+    Restore { discarded: u64 },
+}
+
+impl RequestResult {
+    pub(crate) fn into_write(self) -> WriteResult {
+        if let Self::Write(result) = self { result } else { WriteResult::NONE }
+    }
+
+    pub(crate) fn into_prune(self) -> PruneResult {
+        let Self::Prune(result) = self else { unreachable!("the request was a prune") };
+        result
+    }
+}
+
+pub(crate) type Outcome<T = WriteResult> = Result<T, StoreRefusal>;

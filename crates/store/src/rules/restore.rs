@@ -4,9 +4,6 @@
 //! the store remembers the id of the newest restore and the sequence of its last step. So it
 //! refuses the steps of a replaced restore, and notices a missing step.
 
-use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
-
 use leasehold_types::{ClusterId, FencingToken, StoreRefusal};
 
 use super::entry::BackupEntry;
@@ -25,8 +22,8 @@ pub(crate) struct Restore {
 #[derive(Clone, Debug)]
 pub(crate) enum RestoreStep {
     /// Unbinds the store. The engine deletes up to [`Restore::DISCARDED_MAX`] rows of an unfinished
-    /// restore, and stores their number in `discarded`.
-    Begin { previous_id: u64, discarded: Arc<AtomicU64> },
+    /// restore, and returns their number.
+    Begin { previous_id: u64 },
     /// The engine stores the values, and raises each resource's high-water mark to their tokens.
     Part(Vec<BackupEntry>),
     /// Binds the store. `revision` is that of the backup.
@@ -65,7 +62,7 @@ impl Restore {
             RestoreStep::Begin { .. } if !is_empty && !last.is_unfinished() => {
                 Err(StoreRefusal::NotEmpty)
             }
-            RestoreStep::Begin { previous_id, .. }
+            RestoreStep::Begin { previous_id }
                 if is_retry || previous_id == last.id && id != last.id =>
             {
                 Ok(Some(RestoreProgress { id, sequence }))

@@ -44,7 +44,8 @@ async fn assert_matches_model(store: &Store, scenario: Vec<Vec<Request>>) {
             && is_alone(step)
         {
             let expected = model.apply(step).map_err(leasehold_api::Problem::from);
-            assert_eq!(store.engine.apply(Source::NODE, step.clone()).await, expected);
+            let answer = store.engine.apply(Source::NODE, step.clone()).await;
+            assert_eq!(answer.map(RequestResult::into_write), expected);
             continue;
         }
         let mut pending = Vec::new();
@@ -53,7 +54,7 @@ async fn assert_matches_model(store: &Store, scenario: Vec<Vec<Request>>) {
             pending.push(queued.expect("has room"));
         }
         for (request, pending) in group.iter().zip(pending) {
-            let answer = pending.outcome().await;
+            let answer = pending.outcome().await.map(RequestResult::into_write);
             let expected = model.apply(request).map_err(leasehold_api::Problem::from);
             assert_eq!(answer, expected, "{request:?} in {scenario:?}");
         }
@@ -101,7 +102,8 @@ async fn assert_counter_changes_by_compare_and_swap(store: &Store) {
         let cluster_id = ClusterId::new("home").expect("a good id");
         apply(Request::Counter(CounterChange { cluster_id, from, to, skips_revisions })).await
     };
-    let revision = async || apply(write("r", 1, 0, [put("k", "v")])).await.map(|it| it.revision);
+    let revision =
+        async || apply(write("r", 1, 0, [put("k", "v")])).await.map(|it| it.into_write().revision);
     let first = observe().await.counter;
     let [second, third] = [1, 2].map(|count| Counter { count, value: u64::MAX - count, ..first });
     assert_eq!(revision().await, Ok(1));

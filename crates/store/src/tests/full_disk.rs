@@ -46,7 +46,7 @@ fn a_commit_waits_for_disk_space_without_blocking_reads() {
         assert_eq!(value(&database.read(), "large"), None, "is not durable yet");
         disk.free();
         let outcome = written.join().expect("does not panic").expect("the disk is healthy");
-        assert_eq!(outcome, super::written(7, 2, 2));
+        assert_eq!(outcome, super::written(7, 2, 2).map(RequestResult::Write));
     });
     assert_eq!(space.check(), Ok(()));
     assert!(value(&database.read(), "large").is_some());

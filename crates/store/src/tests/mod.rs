@@ -36,7 +36,7 @@ use crate::engine::redb::snapshot::Snapshot;
 use crate::engine::redb::storage::Storage;
 use crate::execution::Execution;
 use crate::rules::{Confirmation, Entry, Query};
-use crate::rules::{Outcome, Prune, Request, Reset, WriteResult};
+use crate::rules::{Outcome, Prune, Request, RequestResult, Reset, WriteResult};
 use crate::store::Store;
 use backend::Backend;
 
@@ -169,7 +169,7 @@ fn adopt(id: &str, first_token: u64) -> Request {
 fn prune(prefix: &str, floor: u64) -> Request {
     let (cluster_id, after) = (ClusterId::new("home").expect("a good id"), String::new());
     let step = Prune { prefix: prefix.into(), floor: token(floor), cluster_id, after };
-    Request::Prune(step, Default::default())
+    Request::Prune(step)
 }
 
 fn reset(resource: &str, (from, sequence): (u64, u64), to: u64, resets: u64) -> Request {
@@ -188,7 +188,7 @@ fn from_cluster(id: &str, mut request: Request) -> Request {
         Request::Write(CheckedWrite { cluster_id, .. }, _) | Request::Raise { cluster_id, .. } => {
             *cluster_id = ClusterId::new(id).ok();
         }
-        Request::Adopt { cluster_id, .. } | Request::Prune(Prune { cluster_id, .. }, _) => {
+        Request::Adopt { cluster_id, .. } | Request::Prune(Prune { cluster_id, .. }) => {
             *cluster_id = ClusterId::new(id).expect("a good id")
         }
         Request::Reset(_) | Request::LowerFloor(_) | Request::Restore(_) | Request::Counter(_) => {}

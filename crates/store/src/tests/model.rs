@@ -111,7 +111,7 @@ impl Model {
             Request::Restore(_) | Request::Counter(_) => unreachable!("it has tests of its own"),
             Request::Reset(reset) => return self.reset(reset),
             Request::LowerFloor(lower) => return self.lower_floor(lower),
-            Request::Prune(step, _) => {
+            Request::Prune(step) => {
                 (&*step.prefix, step.floor.get(), 0, None, &Some(step.cluster_id.clone()))
             }
         };
@@ -358,9 +358,7 @@ pub(super) fn later(request: &Request, by: usize) -> Request {
             counter_id,
             is_new_cluster,
         },
-        Request::Prune(step, _) => {
-            Request::Prune(Prune { floor: later(step.floor), ..step }, Default::default())
-        }
+        Request::Prune(step) => Request::Prune(Prune { floor: later(step.floor), ..step }),
         other @ (Request::Restore(_) | Request::Counter(_)) => other,
         Request::LowerFloor(lower) => {
             Request::LowerFloor(LowerFloor { to: later(lower.to), ..lower })

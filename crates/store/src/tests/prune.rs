@@ -5,12 +5,12 @@ use crate::rules::PruneResult;
 
 /// Runs all steps of a prune. Returns the numbers of deleted and of kept high-water marks.
 fn prune_all(store: &mut Storage, prefix: &str, floor: u64) -> (u64, u64) {
-    let Request::Prune(mut step, _) = prune(prefix, floor) else { unreachable!("it is a prune") };
+    let Request::Prune(mut step) = prune(prefix, floor) else { unreachable!("it is a prune") };
     let mut sum = (0, 0);
     loop {
-        let result = std::sync::Arc::default();
-        apply(store, Request::Prune(step.clone(), Clone::clone(&result))).expect("accepted");
-        let PruneResult { deleted, kept, next } = result.get().cloned().expect("is filled in");
+        let outcome = store.transact(|txn| txn.apply(Caller::NODE, &Request::Prune(step.clone())));
+        let result = outcome.expect("the disk is healthy").expect("accepted");
+        let PruneResult { deleted, kept, next } = result.into_prune();
         (sum, step.after) = ((sum.0 + deleted, sum.1 + kept), next);
         if step.after.is_empty() {
             return sum;

@@ -7,8 +7,6 @@
 //! * The newest restore can always continue, and no other one can.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use leasehold_sequences::States;
 use leasehold_types::CheckedStoreList;
@@ -106,16 +104,16 @@ impl Model {
         floor: u64,
         states: &States,
     ) -> Request {
-        let discarded = Arc::new(AtomicU64::new(0));
         let step = match run.done {
-            0 => RestoreStep::Begin { previous_id: run.previous_id, discarded: discarded.clone() },
+            0 => RestoreStep::Begin { previous_id: run.previous_id },
             done if done <= run.parts => RestoreStep::Part(run.part(done - 1)),
             _ => RestoreStep::Finish { floor: token(floor), revision: REVISION },
         };
         let (cluster_id, sequence) =
             (ClusterId::new("home").expect("a good id"), run.done as u64 + 1);
         let request = Request::Restore(Restore { id: run.id, sequence, cluster_id, step });
-        let refusal = store.apply(Source::NODE, request.clone()).await.err().map(|it| it.reason());
+        let outcome = store.apply(Source::NODE, request.clone()).await;
+        let refusal = outcome.as_ref().err().map(|it| it.reason());
         let expected = match run.done {
             0 if !self.is_unfinished && !self.values.is_empty() => Some("NOT_EMPTY"),
             0 if self.newest == run.previous_id => None,
@@ -133,7 +131,7 @@ impl Model {
             *run = Run::default();
         } else {
             (self.newest, self.is_unfinished) = (run.id, true);
-            let has_discarded = discarded.load(Ordering::Relaxed) > 0;
+            let has_discarded = matches!(outcome, Ok(RequestResult::Restore { discarded: 1.. }));
             states.reach_if(has_discarded, "rows are discarded");
             run.done += usize::from(!has_discarded);
         }
@@ -148,7 +146,7 @@ impl Model {
         if self.floor > 1 {
             assert_eq!(send(self.floor - 1).await.expect_err("stale").reason(), "BELOW_FLOOR");
         }
-        let revision = send(next_token).await.expect("accepted").revision;
+        let revision = send(next_token).await.expect("accepted").into_write().revision;
         assert!(revision > self.revision, "version {revision} may have been used before");
         self.revision = revision;
         self.values.insert(("r".into(), "later".into()), (revision, next_token, b"v".to_vec()));

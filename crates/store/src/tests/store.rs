@@ -104,7 +104,7 @@ async fn writes_queued_during_an_fsync_share_the_next_commit() {
     backend.release();
     for (at, pending) in (1..).zip(pending) {
         let written = pending.expect("has room").outcome().await.expect("accepted");
-        assert_eq!(written.revision, at, "in the order they were queued");
+        assert_eq!(written.into_write().revision, at, "in the order they were queued");
     }
     let made = commits(&store).await - before;
     assert!((1..=2).contains(&made), "fifty writes made {made} commits");
@@ -190,7 +190,7 @@ async fn queue_write(
     source: Source,
     stream: Option<&Arc<StreamState>>,
     request: Request,
-) -> JoinHandle<Result<WriteResult, Problem>> {
+) -> JoinHandle<Result<RequestResult, Problem>> {
     let engine = store.engine.clone();
     let queued = match stream {
         Some(stream) => {
@@ -221,7 +221,7 @@ async fn served_before(honest: Source, large_on_streams: bool, small_on_stream: 
     backend.release();
     let mut last = 0;
     for written in writes {
-        last = written.await.expect("does not panic").expect("accepted").revision;
+        last = written.await.expect("does not panic").expect("accepted").into_write().revision;
     }
     store.stop().await.expect("closes");
     last - 30
@@ -248,7 +248,7 @@ async fn large_and_small_writes_of_a_stream_keep_their_order() {
         pending.push(store.engine.enqueue(Source::NODE, write, &stream).await.expect("has room"));
     }
     for (at, pending) in (1..).zip(pending) {
-        assert_eq!(pending.outcome().await.expect("accepted").revision, at);
+        assert_eq!(pending.outcome().await.expect("accepted").into_write().revision, at);
     }
     store.stop().await.expect("closes");
 }

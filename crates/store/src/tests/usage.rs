@@ -22,7 +22,7 @@ fn opened(backend: &Backend, options: &Options) -> Storage {
 
 /// Applies the writes in one transaction, and returns whether each was accepted.
 fn writes(store: &mut Storage, requests: &[(Caller, Request)]) -> Vec<bool> {
-    let accepted = |outcome: Outcome| match outcome {
+    let accepted = |outcome: Outcome<RequestResult>| match outcome {
         Ok(_) => true,
         Err(StoreRefusal::TooManyBytes { reached, .. }) if reached.limit == 10 => false,
         Err(other) => panic!("{other}"),

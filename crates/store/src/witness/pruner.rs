@@ -6,14 +6,13 @@
 //! would hold back a single floor for ever. Therefore the pruner picks prefixes that avoid the
 //! names of old leases.
 
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use leasehold_types::{ClusterId, FencingToken, Source};
 
 use super::{POLL_INTERVAL, Witness};
 use crate::engine::{AnyError, Engine};
-use crate::rules::{Prune, PruneResult, Request};
+use crate::rules::{Prune, Request};
 
 /// A prune waits for at least this many new marks, unless the store's limits are small.
 const MARKS_MIN: u64 = 1_000;
@@ -129,10 +128,8 @@ impl Pruner {
 async fn prune_prefix(engine: &dyn Engine, mut step: Prune) -> Result<u64, AnyError> {
     let mut deleted = 0;
     loop {
-        let result = Arc::new(OnceLock::<PruneResult>::new());
-        engine.apply(Source::NODE, Request::Prune(step.clone(), result.clone())).await?;
-        let result = result.get().expect("the engine fills it in before it answers");
-        (deleted, step.after) = (deleted + result.deleted, result.next.clone());
+        let result = engine.apply(Source::NODE, Request::Prune(step.clone())).await?.into_prune();
+        (deleted, step.after) = (deleted + result.deleted, result.next);
         if step.after.is_empty() {
             return Ok(deleted);
         }

@@ -40,7 +40,7 @@ use crate::engine::activity::Activity;
 use crate::engine::health::Health;
 use crate::engine::queue::{self, PendingOutcome, StreamState};
 use crate::engine::{AnyError, Backup, Counters, Engine, Lookup, PostgresConfig};
-use crate::rules::{Metadata, Page, Query, Request, RestoreProgress, WriteResult, check_cluster};
+use crate::rules::{Metadata, Page, Query, Request, RequestResult, RestoreProgress, check_cluster};
 use connection::{Connection, number, signed};
 use connector::Connector;
 use error::TransactionError;
@@ -116,7 +116,7 @@ impl Engine for Postgres {
         self.connector.identity.database_id()
     }
 
-    async fn apply(&self, source: Source, request: Request) -> Result<WriteResult, Problem> {
+    async fn apply(&self, source: Source, request: Request) -> Result<RequestResult, Problem> {
         check_integer_range(&request)?;
         if let Request::Adopt { .. } | Request::LowerFloor(_) = request {
             let moved = self.run(source, true, |connection| move_floor(connection, request)).await;
@@ -126,11 +126,9 @@ impl Engine for Postgres {
             let done = self.run(source, true, |it| async move { apply_alone(&it, &request).await });
             return done.await.map_err(Fault::from)?;
         }
-        if let Request::Prune(step, result) = request {
+        if let Request::Prune(step) = request {
             let pruned = self.run(source, true, |it| async move { prune(&it, &step).await }).await;
-            let pruned = pruned.map_err(Fault::from)??;
-            result.get_or_init(|| pruned);
-            return Ok(WriteResult::NONE);
+            return pruned.map_err(Fault::from)?.map(RequestResult::Prune);
         }
         if let Request::Restore(step) = request {
             let done = self.run(source, true, |it| async move { restore(&it, &step).await }).await;
@@ -358,10 +356,10 @@ impl Postgres {
 async fn apply_alone(
     connection: &Connection,
     request: &Request,
-) -> Result<Result<WriteResult, Problem>, TransactionError> {
+) -> Result<Result<RequestResult, Problem>, TransactionError> {
     let result = transact(connection, &[(request, None)], WHOLE_PAGE).await?.pop();
     let Some(Ok(outcome)) = result.map(|it| it.outcome) else { return Ok(Err(busy().into())) };
-    Ok(outcome.map_err(Problem::from))
+    Ok(outcome.map(RequestResult::Write).map_err(Problem::from))
 }
 
 /// Applies a request that moves the floor. New transactions see the new floor immediately. This
@@ -369,7 +367,7 @@ async fn apply_alone(
 async fn move_floor(
     connection: Connection,
     request: Request,
-) -> Result<Result<WriteResult, Problem>, TransactionError> {
+) -> Result<Result<RequestResult, Problem>, TransactionError> {
     let outcome = apply_alone(&connection, &request).await?;
     let (client, sql) = (&connection.client, &connection.sql);
     let begun: Vec<String> = connection.read(client.query_one(&sql.writers, &[])).await?.get(0);

@@ -1,7 +1,5 @@
 //! Runs one step of a restore, in a transaction of its own.
 
-use std::sync::atomic::Ordering;
-
 use futures_util::future::try_join3;
 use leasehold_types::ClusterId;
 use tokio_postgres::Error;
@@ -10,13 +8,15 @@ use super::connection::{DEFAULT_ACCESS, Session, begin, signed};
 use super::error::{TransactionError, explain};
 use super::rows::{Columns, Values, WHOLE_PAGE, encode_counter, read_metadata};
 use super::transaction::commit;
-use crate::rules::{self, BackupEntry, Decision, Metadata, Outcome, Restore, RestoreStep};
+use crate::rules::{
+    self, BackupEntry, Decision, Metadata, Outcome, RequestResult, Restore, RestoreStep,
+};
 
 /// After an error, the connection must be closed.
 pub(super) async fn restore(
     session: &Session,
     request: &Restore,
-) -> Result<Outcome, TransactionError> {
+) -> Result<Outcome<RequestResult>, TransactionError> {
     let (client, sql) = (&session.client, &session.sql);
     let failed = |error: Error| TransactionError::not_applied(explain(&error));
     let settings = "set local lock_timeout = '2s'; set local leasehold.is_pruning = on";
@@ -42,25 +42,27 @@ pub(super) async fn restore(
         before.resources = has_rows.into();
     }
     let outcome = match rules::restore(&before, request) {
-        Decision::Answer(outcome) => outcome,
+        Decision::Answer(outcome) => outcome.map(RequestResult::Write),
         Decision::Effect(effect) => {
-            write(session, &request.step, &effect.metadata).await.map_err(failed)?;
-            effect.outcome
+            let discarded =
+                write(session, &request.step, &effect.metadata).await.map_err(failed)?;
+            effect.outcome.map(|_| RequestResult::Restore { discarded })
         }
     };
     commit(session, &Columns::default(), &[], WHOLE_PAGE).await.map(|_| outcome)
 }
 
-async fn write(session: &Session, step: &RestoreStep, metadata: &Metadata) -> Result<(), Error> {
+/// Returns the number of deleted rows.
+async fn write(session: &Session, step: &RestoreStep, metadata: &Metadata) -> Result<u64, Error> {
     let Session { client, sql, allow_unreplicated, .. } = session;
+    let mut deleted = 0;
     match step {
-        RestoreStep::Begin { discarded, .. } => {
+        RestoreStep::Begin { .. } => {
             let limit = Restore::DISCARDED_MAX as i64;
-            let deleted = match client.execute(&sql.discard_values, &[&limit]).await? {
+            deleted = match client.execute(&sql.discard_values, &[&limit]).await? {
                 0 => client.execute(&sql.discard_marks, &[&limit]).await?,
                 values => values,
             };
-            discarded.store(deleted, Ordering::Relaxed);
         }
         RestoreStep::Part(entries) => {
             let mut v = Values::default();
@@ -85,8 +87,6 @@ async fn write(session: &Session, step: &RestoreStep, metadata: &Metadata) -> Re
     let cluster_id = metadata.cluster_id.as_ref().map(ClusterId::as_str);
     let (id, sequence) = (metadata.restore.id.cast_signed(), signed(metadata.restore.sequence));
     let first_revision = signed(metadata.first_revision);
-    client
-        .execute(&sql.set_restore, &[&cluster_id, &id, &sequence, &first_revision])
-        .await
-        .map(drop)
+    client.execute(&sql.set_restore, &[&cluster_id, &id, &sequence, &first_revision]).await?;
+    Ok(deleted)
 }

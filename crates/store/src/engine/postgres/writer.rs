@@ -19,6 +19,7 @@ use super::transaction::{
 };
 use crate::engine::health::SlowLog;
 use crate::engine::queue::{GROUP_REQUESTS_MAX, Job, Receiver};
+use crate::rules::RequestResult;
 
 /// Limit on the extra connections that wait for locked high-water marks.
 const LOCK_WAITS_MAX: usize = 4;
@@ -117,7 +118,7 @@ impl Writer {
                 if let (Some((_, reply)), Some(page)) = (job.read.take(), result.page) {
                     let _hung_up = reply.send(page);
                 }
-                job.answer(outcome);
+                job.answer(outcome.map(RequestResult::Write));
             }
             Err(Skip::Busy) if job.tries == TRIES_MAX => job.fail(busy()),
             Err(Skip::Busy) => {

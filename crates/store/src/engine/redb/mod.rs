@@ -43,7 +43,7 @@ use crate::engine::queue::{self, PendingOutcome, StreamState};
 use crate::engine::{Backup, Counters, Engine, Lookup};
 use crate::execution::Execution;
 use crate::fault::StorageFault;
-use crate::rules::{Metadata, Query, Request, WriteResult};
+use crate::rules::{Metadata, Query, Request, RequestResult};
 use backups::Backups;
 use reserve::Reserve;
 use snapshot::Snapshot;
@@ -96,7 +96,7 @@ impl Engine for Redb {
         self.store_id
     }
 
-    async fn apply(&self, source: Source, request: Request) -> Result<WriteResult, Problem> {
+    async fn apply(&self, source: Source, request: Request) -> Result<RequestResult, Problem> {
         self.reserve.check()?;
         self.queue.call(source, request)?.outcome().await
     }

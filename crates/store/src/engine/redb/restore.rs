@@ -1,7 +1,5 @@
 //! Changes the rows for a step of a restore, inside the writer's transaction.
 
-use std::sync::atomic::Ordering;
-
 use redb::{ReadableTable, ReadableTableMetadata};
 
 use super::tables::{Tables, number, read_number};
@@ -12,25 +10,22 @@ use crate::rules::answer::StoredAnswer;
 use crate::rules::mutations::ValueStat;
 use crate::rules::{BackupEntry, Entry, Restore, RestoreStep};
 
-/// Completes a step that the rules have accepted. Returns whether it has deleted rows.
+/// Completes a step that the rules have accepted. Returns the number of deleted rows.
 pub(super) fn restore(
     Group { base: tables, metadata, .. }: &mut Group<Tables<'_>>,
     creators: &mut Creators,
     step: &RestoreStep,
-) -> Result<bool, StorageFault> {
+) -> Result<u64, StorageFault> {
     let mut deleted = 0;
     match step {
-        RestoreStep::Begin { discarded, .. } => {
-            deleted = discard(tables, creators)?;
-            discarded.store(deleted as u64, Ordering::Relaxed);
-        }
+        RestoreStep::Begin { .. } => deleted = discard(tables, creators)?,
         RestoreStep::Part(entries) => store(tables, creators, entries)?,
         RestoreStep::Finish { .. } => {
             tables.numbers.insert(number::REVISION, metadata.first_revision)?;
         }
     }
     metadata.resources = tables.marks.len()?;
-    Ok(deleted > 0)
+    Ok(deleted as u64)
 }
 
 /// Deletes some rows, and returns their number. The high-water marks come last, because each value

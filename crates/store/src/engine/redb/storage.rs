@@ -126,7 +126,11 @@ impl Storage {
         requests: impl IntoIterator<Item = &'a crate::rules::Request>,
     ) -> Result<Vec<crate::rules::Outcome>, StorageFault> {
         let caller = leasehold_types::Caller::NODE;
-        self.transact(|txn| requests.into_iter().map(|it| txn.apply(caller, it)).collect())
+        self.transact(|txn| {
+            let apply =
+                |it| Ok(txn.apply(caller, it)?.map(crate::rules::RequestResult::into_write));
+            requests.into_iter().map(apply).collect()
+        })
     }
 }
 

@@ -15,7 +15,7 @@ use super::wal::{RECORD_BYTES_MAX, Wal};
 use crate::engine::group::{Group, Value};
 use crate::fault::StorageFault;
 use crate::rules::mutations::ValueStat;
-use crate::rules::{Decision, Metadata, Outcome, Record, Request, skip_revisions};
+use crate::rules::{Decision, Metadata, Outcome, Record, Request, RequestResult, skip_revisions};
 
 /// A request with more mutations than this bypasses the write-ahead log and forces a checkpoint.
 const LOGGED_MUTATIONS_MAX: usize = 8;
@@ -90,9 +90,9 @@ impl<'txn> Transaction<'txn> {
         &mut self,
         caller: Caller,
         request: &Request,
-    ) -> Result<Outcome, StorageFault> {
+    ) -> Result<Outcome<RequestResult>, StorageFault> {
         let mut effect = match self.group.decide(request)? {
-            Decision::Answer(outcome) => return Ok(outcome),
+            Decision::Answer(outcome) => return Ok(outcome.map(RequestResult::Write)),
             Decision::Effect(effect) => effect,
         };
         let resources = self.group.metadata.resources;
@@ -122,7 +122,7 @@ impl<'txn> Transaction<'txn> {
             self.creators.count(record.creator);
         }
         self.marks_created += u64::from(is_new);
-        let outcome = self.group.apply(request, effect);
+        let mut outcome = self.group.apply(request, effect).map(RequestResult::Write);
         if std::mem::take(&mut self.group.skips_revisions) {
             let Group { base, metadata, writes, .. } = &mut self.group;
             let revision = read_number(&base.numbers, number::REVISION)?;
@@ -130,19 +130,21 @@ impl<'txn> Transaction<'txn> {
             metadata.first_revision =
                 skip_revisions(revision.max(metadata.first_revision) + *writes, random);
         }
-        if let Request::Prune(step, result) = request {
+        if let Request::Prune(step) = request {
             let (pruned, has_changed) = prune(&mut self.group, self.creators, step)?;
             self.has_changed_tables |= has_changed;
             self.has_deleted |= pruned.deleted > 0;
-            result.get_or_init(|| pruned);
+            outcome = Ok(RequestResult::Prune(pruned));
         }
         if let Request::LowerFloor(lower) = request {
             lower_prefix_floors(&mut self.group, lower)?;
         }
         if let Request::Restore(request) = request {
-            self.has_deleted |= restore(&mut self.group, self.creators, &request.step)?;
+            let discarded = restore(&mut self.group, self.creators, &request.step)?;
+            self.has_deleted |= discarded > 0;
             self.has_changed_tables = true;
             self.group.bytes += restored_bytes;
+            outcome = Ok(RequestResult::Restore { discarded });
         }
         self.has_deleted |= request.mutations().iter().any(|it| it.kind == MutationKind::Delete);
         self.needs_checkpoint |= self.is_full

@@ -9,7 +9,7 @@ use crate::engine::health::SlowLog;
 use crate::engine::queue::Receiver;
 use crate::execution::Execution;
 use crate::fault::StorageFault;
-use crate::rules::Outcome;
+use crate::rules::{Outcome, RequestResult};
 
 /// What a key adds to the size of a transaction: half a page, because some keys share a page.
 const KEY_BYTES: u64 = 2 << 10;
@@ -25,7 +25,7 @@ pub(super) struct Writer {
 }
 
 /// Whether the disk had no space for a request.
-fn is_disk_full(outcome: &Result<Outcome, StorageFault>) -> bool {
+fn is_disk_full(outcome: &Result<Outcome<RequestResult>, StorageFault>) -> bool {
     matches!(outcome, Ok(Err(StoreRefusal::DiskFull { .. })))
 }
 
