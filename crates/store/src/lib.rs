@@ -30,6 +30,9 @@ mod fault;
 pub mod fuzz;
 mod grpc;
 mod pipeline;
+#[cfg(any(test, feature = "fuzz"))]
+#[path = "tests/reference.rs"]
+mod reference;
 mod rules;
 mod serve;
 mod store;

@@ -4,7 +4,7 @@ use leasehold_types::CheckedStoreList;
 use proptest::prelude::*;
 use tokio::runtime::Runtime;
 
-use super::model::{Model, group, later};
+use super::model::{group, later};
 use super::*;
 use crate::rules::{Counter, CounterChange};
 

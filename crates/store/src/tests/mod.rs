@@ -24,10 +24,8 @@ use leasehold_types::{
     Caller, CheckedMutation, CheckedWrite, ClusterId, FencingToken, MutationKind, ResourceName,
     Source, StoreRefusal,
 };
-use redb::ReadableTable;
 
 use crate::config::Config;
-use crate::engine::Counters;
 use crate::engine::redb::commit_marker::LastCommit;
 use crate::engine::redb::open::Options;
 use crate::engine::redb::open::open_backend;
@@ -35,38 +33,11 @@ use crate::engine::redb::open_error::OpenError;
 use crate::engine::redb::snapshot::Snapshot;
 use crate::engine::redb::storage::Storage;
 use crate::execution::Execution;
+use crate::reference::{Contents, Model, below_floor, contents, mark, stale_token};
 use crate::rules::{Confirmation, Entry, Query};
 use crate::rules::{Outcome, Prune, Request, RequestResult, Reset, WriteResult};
 use crate::store::Store;
 use backend::Backend;
-
-/// The whole content of a store, to compare it with another store or with the model.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Contents {
-    marks: Vec<(String, u64, u64, u64, Vec<u8>)>,
-    values: Vec<(String, String, u64, u64, Vec<u8>)>,
-    cluster_id: Option<ClusterId>,
-    revision: u64,
-    highest_token: u64,
-}
-
-fn contents(storage: &Storage) -> Contents {
-    let snapshot = Snapshot::take(&storage.database.read()).expect("reads");
-    let marks = snapshot.marks.iter().expect("reads").map(|row| {
-        let (resource, mark) = row.expect("reads");
-        let (token, sequence, revision, _, answer) = mark.value();
-        (resource.value().to_owned(), token, sequence, revision, answer.to_vec())
-    });
-    let values = snapshot.values.iter().expect("reads").map(|row| {
-        let (place, value) = row.expect("reads");
-        let (resource, key) = place.value();
-        let entry = snapshot.entry(resource, key, value.value()).expect("reads");
-        (resource.to_owned(), entry.key, entry.version, entry.token, entry.value.to_vec())
-    });
-    let (marks, values) = (marks.collect(), values.collect());
-    let Counters { cluster_id, revision, highest_token, .. } = snapshot.counters().expect("reads");
-    Contents { marks, values, cluster_id, revision, highest_token }
-}
 
 fn options() -> Options {
     Options {
@@ -129,10 +100,6 @@ fn apply(storage: &mut Storage, request: Request) -> Outcome {
 
 fn token(value: u64) -> FencingToken {
     FencingToken::new(value).expect("tests use tokens above 0")
-}
-
-fn mark(token: u64, sequence: u64) -> Mark {
-    Mark::from_parts(token, sequence).expect("tests make no damaged mark")
 }
 
 pub(crate) fn write<const N: usize>(
@@ -216,14 +183,6 @@ fn at_version(version: u64, mutation: CheckedMutation) -> CheckedMutation {
 
 fn written(token: u64, sequence: u64, revision: u64) -> Outcome {
     Ok(WriteResult { mark: mark(token, sequence), revision })
-}
-
-fn stale_token(presented: u64, mark_token: u64, mark_sequence: u64) -> Outcome {
-    Err(StoreRefusal::StaleToken { token: presented, mark_token, mark_sequence })
-}
-
-fn below_floor(token: u64, floor: u64) -> Outcome {
-    Err(StoreRefusal::BelowFloor { token, floor })
 }
 
 fn query(resource: &str, key: &str, presented: Option<u64>) -> Query {

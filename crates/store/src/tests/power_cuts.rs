@@ -1,7 +1,6 @@
 //! Cuts the power at every fsync of a scripted run. All acknowledged writes must survive, and each
 //! high-water mark must stay consistent with its data.
 
-use super::model::Model;
 use super::random::Random;
 use super::*;
 use crate::engine::redb::database_file::DatabaseFile;
