@@ -532,7 +532,8 @@ impl State {
     fn handshakes(&self, from: Host, to: Host) -> Duration {
         let round_trip = self.link(from, to) + self.link(to, from);
         // Between nodes, the listener authenticates itself in a third round trip.
-        round_trip * (2 + count_if_peer_link(from, to) as u32) + self.delays(to).accept
+        let is_peer_link = matches!((from, to), (Host::Node(_), Host::Node(_)));
+        round_trip * (2 + u32::from(is_peer_link)) + self.delays(to).accept
     }
 
     fn path(&mut self, from: Host, to: Host) -> &mut fastrand::Rng {
