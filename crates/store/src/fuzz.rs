@@ -2,20 +2,21 @@
 //! network. Not part of the public API.
 #![allow(missing_docs, reason = "used only by tests/search/fuzz")]
 
-use leasehold_fence::{Floor, Mark};
+use leasehold_fence::Floor;
 use leasehold_types::{
-    CheckedStoreGet, CheckedStoreList, CheckedWrite, ClusterId, FencingToken, StoreRefusal,
+    CheckedStoreGet, CheckedStoreList, CheckedWrite, ClusterId, FencingToken, ResourceName,
 };
 
-use crate::engine::Counters;
 use crate::engine::redb::commit_marker::LastCommit;
 use crate::engine::redb::open::{Options, open_backend};
 use crate::engine::redb::snapshot::Snapshot;
 use crate::engine::redb::storage::Storage;
-use crate::engine::redb::tables::read_record;
 use crate::engine::redb::verify::broken_invariants;
-use crate::fault::StorageFault;
-use crate::rules::{Confirmation, Entry, Page, Query, Request, WriteResult};
+use crate::reference::{Model, contents, mark};
+use crate::rules::{Confirmation, Query, Request};
+
+const IN_MEMORY: &str = "the backend is in memory";
+const RESOURCES_MAX: usize = 4;
 
 #[derive(Clone, Debug)]
 pub enum StoreRequest {
@@ -24,73 +25,92 @@ pub enum StoreRequest {
     Raise(CheckedStoreGet),
 }
 
+/// A store beside the reference model. Each method panics if they disagree.
 #[derive(Debug)]
-pub struct Store(Storage);
+pub struct Store {
+    storage: Storage,
+    model: Model,
+}
 
 impl Store {
-    /// Opens the store, and binds it to the cluster "home".
-    pub fn open(
-        backend: impl redb::StorageBackend,
-        floor: Floor,
-        resources_max: u64,
-    ) -> Result<Self, String> {
-        let options = Options {
-            floor,
-            cluster_id: None,
-            resources_max: resources_max as usize,
-            resources_per_client_max: 0,
-            bytes_per_client_max: None,
-            verify: true,
-        };
-        let opened = open_backend(backend, &options, LastCommit::None);
-        let mut storage = opened.map_err(|error| error.to_string())?;
-        let cluster_id = ClusterId::new("home").expect("a valid id");
-        let adopt = Request::Adopt {
-            cluster_id,
-            first_token: FencingToken::new(1).expect("not 0"),
-            counter_id: 1,
-            is_new_cluster: true,
-        };
-        storage.apply([&adopt]).map(|_| Self(storage)).map_err(|fault| fault.to_string())
+    /// Opens a new store, and binds it to the cluster "home".
+    pub fn new(backend: impl redb::StorageBackend) -> Self {
+        let mut store = Self { storage: open(backend, 0), model: Model::new() };
+        store.model.resources_max = Some(RESOURCES_MAX);
+        store.apply_requests(&[adopt(1)]);
+        store
     }
 
     /// Applies the requests in one transaction.
-    pub fn apply(
-        &mut self,
-        group: &[StoreRequest],
-    ) -> Result<Vec<Result<WriteResult, StoreRefusal>>, StorageFault> {
-        let requests: Vec<Request> = group.iter().cloned().filter_map(request).collect();
-        self.0.apply(&requests)
+    pub fn apply(&mut self, group: &[StoreRequest]) {
+        self.apply_requests(&Vec::from_iter(group.iter().cloned().filter_map(request)));
     }
 
-    pub fn mark(&self, resource: &str) -> Result<Mark, StorageFault> {
-        Ok(read_record(&self.snapshot()?.marks, resource)?.mark)
+    /// Opens the store again, with this `floor` in its config.
+    pub fn restart(self, backend: impl redb::StorageBackend, floor: u64) -> Self {
+        let Self { storage, mut model } = self;
+        storage.close().expect(IN_MEMORY);
+        model.apply(&adopt(floor.max(1))).expect("the model only raises its floor");
+        let store = Self { storage: open(backend, floor), model };
+        store.compare();
+        store
     }
 
-    pub fn get(&self, resource: &str, key: &str) -> Result<Option<Entry>, StorageFault> {
-        let resource = leasehold_types::ResourceName::new(resource).expect("a valid name");
-        let get = CheckedStoreGet { resource, key: key.into(), token: None, cluster_id: None };
-        Ok(self.snapshot()?.page(&get.into(), Mark::NONE)?.entries.pop())
+    fn apply_requests(&mut self, requests: &[Request]) {
+        let expected = Vec::from_iter(requests.iter().map(|it| self.model.apply(it)));
+        assert_eq!(self.storage.apply(requests).expect(IN_MEMORY), expected);
+        self.compare();
     }
 
-    pub fn list(&self, list: &CheckedStoreList) -> Result<Page, StorageFault> {
-        self.snapshot()?.page(&list.clone().into(), self.mark(list.resource.as_str())?)
+    fn compare(&self) {
+        let snapshot = Snapshot::take(&self.storage.database.read()).expect(IN_MEMORY);
+        let expected = self.model.contents();
+        assert_eq!(broken_invariants(&snapshot).expect(IN_MEMORY), Vec::<String>::new());
+        assert_eq!(contents(&self.storage), expected);
+        assert_eq!(snapshot.counters().expect(IN_MEMORY).floor.get(), self.model.floor_of(""));
+        // The pages of a list have all keys with the prefix, in byte order.
+        for (name, token, sequence, ..) in &expected.marks {
+            let mut found = Vec::new();
+            loop {
+                let list = CheckedStoreList {
+                    resource: ResourceName::new(name).expect("it was written"),
+                    prefix: "b".to_owned(),
+                    page_size: 1,
+                    after: found.last().cloned(),
+                    token: None,
+                    cluster_id: None,
+                };
+                let page = snapshot.page(&list.into(), mark(*token, *sequence)).expect(IN_MEMORY);
+                found.extend(page.entries.into_iter().map(|entry| entry.key));
+                if !page.more {
+                    break;
+                }
+            }
+            let rows =
+                expected.values.iter().filter(|row| row.0 == *name && row.1.starts_with('b'));
+            assert_eq!(found, Vec::from_iter(rows.map(|row| row.1.clone())));
+        }
     }
+}
 
-    pub fn counters(&self) -> Result<Counters, StorageFault> {
-        self.snapshot()?.counters()
-    }
+fn open(backend: impl redb::StorageBackend, floor: u64) -> Storage {
+    let options = Options {
+        floor: Floor::new(floor),
+        cluster_id: None,
+        resources_max: RESOURCES_MAX,
+        resources_per_client_max: 0,
+        bytes_per_client_max: None,
+        verify: true,
+    };
+    open_backend(backend, &options, LastCommit::None).expect(IN_MEMORY)
+}
 
-    pub fn broken_invariants(&self) -> Result<Vec<String>, StorageFault> {
-        broken_invariants(&self.snapshot()?)
-    }
-
-    pub fn close(self) -> Result<(), StorageFault> {
-        self.0.close()
-    }
-
-    fn snapshot(&self) -> Result<Snapshot, StorageFault> {
-        Snapshot::take(&self.0.database.read())
+fn adopt(first_token: u64) -> Request {
+    Request::Adopt {
+        cluster_id: ClusterId::new("home").expect("a valid id"),
+        first_token: FencingToken::new(first_token).expect("not 0"),
+        counter_id: 1,
+        is_new_cluster: true,
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use leasehold_fence::Mark;
+use leasehold_limits::table::STORE_RESOURCES;
 use leasehold_types::{CheckedMutation, CheckedWrite, ClusterId, MutationKind, StoreRefusal};
 use redb::ReadableTable;
 
@@ -79,6 +80,7 @@ pub(crate) struct Model {
     floors: Vec<(String, u64)>,
     highest_token: u64,
     pub(crate) resets: u64,
+    pub(crate) resources_max: Option<usize>,
 }
 
 impl Model {
@@ -206,6 +208,10 @@ impl Model {
             if mutations.iter().any(|it| changed_at(it) > *since) {
                 return Err(StoreRefusal::ConcurrentWrite { revision: after.revision });
             }
+        }
+        if mark_token == 0 && self.resources_max == Some(self.resources.len()) {
+            let reached = STORE_RESOURCES.with(self.resources.len()).reached();
+            return Err(StoreRefusal::TooManyResources { reached });
         }
         if presented > mark_token {
             (after.token, after.sequence, after.outcome) = (presented, 0, None);

@@ -36,7 +36,7 @@ pub mod whole_files;
 pub type Target = (&'static str, fn(&[u8]));
 
 /// All targets.
-pub const TARGETS: [Target; 18] = [
+pub const TARGETS: [Target; 17] = [
     ("apply", apply::check),
     ("arguments", arguments::check),
     ("claims", claims::check),

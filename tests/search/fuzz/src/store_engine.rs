@@ -3,25 +3,21 @@
 //! The steps include restarts and new floors.
 
 mod backend;
-mod model;
 
 use arbitrary::Arbitrary;
 use leasehold_api::pb::store::v1 as pb;
-use leasehold_fence::{Floor, Mark};
 use leasehold_store::fuzz::{Store, StoreRequest};
 use leasehold_types::{
-    CheckedMutation, CheckedStoreGet, CheckedStoreList, CheckedWrite, ClusterId, FencingToken,
-    MutationKind, ResourceName,
+    CheckedMutation, CheckedStoreGet, CheckedWrite, ClusterId, FencingToken, MutationKind,
+    ResourceName,
 };
 use prost::Message;
 
 use crate::input::{pieces, value};
 use backend::Memory;
-use model::Model;
 
 const STEPS_MAX: usize = 24;
 const GROUP_MAX: usize = 6;
-const RESOURCES_MAX: u64 = 4;
 const KEYS: [&str; 3] = ["a", "b", "b/c"];
 
 /// One step of a run.
@@ -52,68 +48,13 @@ fn recorded(body: &[u8]) -> impl Iterator<Item = Step> {
 
 fn run(steps: impl Iterator<Item = Step>) {
     let memory = Memory::default();
-    let mut store = open(&memory, 0);
-    let mut model = Model::new(RESOURCES_MAX);
+    let mut store = Store::new(memory.clone());
     for step in steps.take(STEPS_MAX) {
         match step {
-            Step::Group(asks) => {
-                let expected: Vec<_> = asks.iter().map(|ask| model.apply(ask)).collect();
-                assert_eq!(store.apply(&asks).expect("the backend is in memory"), expected);
-            }
-            Step::Restart { floor } => {
-                store.close().expect("closes");
-                store = open(&memory, floor);
-                model.floor = model.floor.max(floor);
-            }
-        }
-        compare(&store, &model);
-    }
-}
-
-fn open(memory: &Memory, floor: u64) -> Store {
-    Store::open(memory.clone(), Floor::new(floor), RESOURCES_MAX).expect("opens")
-}
-
-fn compare(store: &Store, model: &Model) {
-    let fault = "the backend is in memory";
-    assert_eq!(store.broken_invariants().expect(fault), Vec::<String>::new());
-    let counters = store.counters().expect(fault);
-    assert_eq!(counters.revision, model.revision);
-    assert_eq!(counters.cluster_id, model.cluster_id);
-    assert_eq!(counters.floor.get(), model.floor);
-    for (name, known) in &model.resources {
-        let mark = Mark::from_parts(known.mark.0, known.mark.1);
-        assert_eq!(Some(store.mark(name).expect(fault)), mark);
-        for key in KEYS {
-            let entry = store.get(name, key).expect(fault);
-            let stored = entry.map(|entry| (entry.version, entry.token, entry.value.to_vec()));
-            assert_eq!(stored.as_ref(), known.values.get(key));
-        }
-        check_pages(store, name, known);
-    }
-}
-
-/// Checks that the pages of a list have all keys with the prefix, in byte order.
-fn check_pages(store: &Store, name: &str, known: &model::ResourceModel) {
-    let (prefix, mut found, mut after) = ("b", Vec::new(), None);
-    loop {
-        let ask = CheckedStoreList {
-            resource: ResourceName::new(name).expect("a name"),
-            prefix: prefix.to_owned(),
-            page_size: 1,
-            after,
-            token: None,
-            cluster_id: None,
-        };
-        let page = store.list(&ask).expect("the backend is in memory");
-        after = page.entries.last().map(|entry| entry.key.clone());
-        found.extend(page.entries.into_iter().map(|entry| entry.key));
-        if !page.more {
-            break;
+            Step::Group(asks) => store.apply(&asks),
+            Step::Restart { floor } => store = store.restart(memory.clone(), floor),
         }
     }
-    let expected: Vec<_> = known.values.keys().filter(|key| key.starts_with(prefix)).collect();
-    assert_eq!(found.iter().collect::<Vec<_>>(), expected);
 }
 
 #[derive(Arbitrary, Debug)]
