@@ -15,6 +15,7 @@ use tokio::runtime::Runtime;
 
 use super::random::Random;
 use super::*;
+use crate::Counters;
 use crate::rules::{BackupEntry, Restore, RestoreStep};
 
 const RESOURCES: [&str; 3] = ["r", "s", "t"];
