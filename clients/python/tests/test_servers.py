@@ -138,7 +138,7 @@ def test_a_wrong_cluster_id_is_not_an_outage_that_a_retry_could_end(cluster, res
 def test_a_connection_error_has_its_cause(cluster, resource):
     dead = f"127.0.0.1:{free_port()}"
     expect_error(lambda: Client(dead, timeout=0.3).acquire(resource), dead, "refused")
-    expect_error(lambda: Store(dead, timeout=0.3).get(resource, "key"), "refused")
+    expect_error(lambda: Store(dead, timeout=0.3).get(resource, "key"), dead, "refused")
     expect_error(lambda: Store(cluster.endpoints[0], timeout=0.3).get(resource, "key"), "does not know this call")
 
 

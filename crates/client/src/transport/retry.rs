@@ -126,11 +126,14 @@ impl Retrier {
                         self.preferred.store(open[at].endpoint, Ordering::Relaxed);
                         return Ok(response);
                     }
-                    Some((at, Err(Error::Fault(fault)))) => {
+                    Some((at, Err(Error::Fault(mut fault)))) => {
                         if !fault.surely_not_applied() {
                             unknown.get_or_insert_with(|| fault.clone());
                         }
-                        if let Fault::Unreachable { why } = &fault {
+                        if let Fault::Unreachable { why } = &mut fault {
+                            if !why.contains(open[at].address.as_str()) {
+                                *why = format!("{}: {why}", open[at].address);
+                            }
                             connect_error = Some(why.clone());
                         }
                         open.remove(at);
@@ -388,7 +391,7 @@ mod tests {
         };
         let error = retrier.call(None, ask, |_| true).await.unwrap_err();
         assert_eq!(error.reason(), "OUTCOME_UNKNOWN");
-        assert!(error.to_string().contains("no certificate"), "{error}");
+        assert!(error.to_string().contains("127.0.0.1:1: no certificate"), "{error}");
     }
 
     #[tokio::test(start_paused = true)]
