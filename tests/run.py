@@ -127,7 +127,7 @@ def main():
     parser.add_argument(
         "--seed", type=int, default=random.SystemRandom().randrange(10**6, 10**9), help="the first seed of the long profile; by default a random one"
     )
-    options = parser.parse_args()
+    options = parser.parse_intermixed_args()
     names = {suite.name: suite for group in groups(options.seed, "debug").values() for suite in group}
     subjects = set(options.suites) & set(SUBJECTS)
     is_gate = not (options.full or options.long or subjects) and all(names[name].gate for name in options.suites if name in names)
@@ -149,12 +149,12 @@ def main():
                 yield suite, command or other
 
     suites = [suite for group in by_group for suite, _ in chosen(group)]
+    if not suites:
+        sys.exit(f"tests/run.py: this profile has no suite in {', '.join(options.suites)}; try another: --full or --long")
     if options.list:
         is_chosen = options.suites or options.full or options.long
         print("\n".join(map(describe, suites if is_chosen else names.values())))
         return
-    if not suites:
-        sys.exit(f"tests/run.py: this profile has no suite in {', '.join(options.suites)}; try another: --full or --long")
     LOGS.mkdir(parents=True, exist_ok=True)
     build(suites, profile, options.prepare)
     if options.prepare:

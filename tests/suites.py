@@ -155,7 +155,7 @@ def cpu_bound_suites(seed, profile):
         ),
         sim(
             "sim-load",
-            About("core raft", "Thousands of concurrent claims are served, and their state survives a snapshot.", minutes="long: 2"),
+            About("core raft", "Thousands of concurrent claims are served, and their state survives a snapshot.", minutes="2"),
             None,
             "load",
             {"load_tests": 7},
@@ -184,7 +184,7 @@ def cpu_bound_suites(seed, profile):
         Suite(
             "platforms",
             About(
-                "raft store port cli clients",
+                "core raft store port cli clients",
                 "The code compiles for macOS and Windows. With `--long`: also for arm64 Linux, and the Python library for macOS.",
                 minutes="3; long: 5",
             ),
@@ -217,6 +217,14 @@ def cpu_bound_suites(seed, profile):
             binaries="",
         ),
         Suite(
+            "comparison-lint",
+            About("cli clients", "The programs of the comparison with other systems compile, and pass clippy.", minutes="1.5"),
+            "cargo clippy --locked --workspace --all-targets --manifest-path benchmarks/comparison/Cargo.toml -- -D warnings",
+            gate=True,
+            tools="protoc",
+            binaries="",
+        ),
+        Suite(
             "ten-mutations",
             About("core raft store clients", "The quick tests find ten of the bugs that `mutations` injects into the sources.", minutes="3"),
             f"{MUTATE} --test-seconds 1800 {' '.join(TEN_MUTATIONS)}",
@@ -227,14 +235,16 @@ def cpu_bound_suites(seed, profile):
         ),
         Suite(
             "all-seeds",
-            About("raft", "The tests of `raft` pass with all their seeds. The quick tests use only a sample of the seeds.", minutes="long: 2"),
+            About("raft", "The tests of `raft` pass with all their seeds. The quick tests use only a sample of the seeds.", minutes="2"),
             None,
             "ALL_SEEDS=1 cargo test --locked --package=leasehold-raft --test all",
             binaries="",
         ),
         Suite(
             "publish",
-            About("port clients deploy", "Each public crate can be packaged. With `--long`: it builds from its package.", minutes="0.1; long: 3"),
+            About(
+                "core port clients deploy", "Each public crate can be packaged. With `--long`: it builds from its package.", minutes="0.1; long: 3"
+            ),
             f"{PUBLISH} --no-verify",
             PUBLISH,
             binaries="",
@@ -245,7 +255,7 @@ def cpu_bound_suites(seed, profile):
             About(
                 "core raft store port cli clients",
                 "No fuzzed input crashes a parser or breaks an invariant. The quick tests replay the inputs that once failed.",
-                minutes="long: 15",
+                minutes="15",
             ),
             None,
             """set -e; PATH=$PWD/target/cargo-fuzz/bin:$PATH
@@ -270,7 +280,7 @@ def measuring_suites():
         Suite(
             "attack",
             About(
-                "core raft store port",
+                "core raft store port cli clients",
                 "A hostile client does not harm honest ones, over gRPC or HTTP/1.1. Only `--long` checks their latencies.",
                 minutes="5.5",
             ),
@@ -294,12 +304,12 @@ def measuring_suites():
         ),
         Suite(
             "memory",
-            About("core raft", "A restart and a catch-up by snapshot need about as much memory as normal operation.", minutes="1"),
+            About("core raft cli", "A restart and a catch-up by snapshot need about as much memory as normal operation.", minutes="1"),
             "pytest tests/system/test_memory.py",
         ),
         Suite(
             "log-burst",
-            About("core port", "A node on a busy machine stays responsive while it logs thousands of lost leases.", minutes="long: 1"),
+            About("core port", "A node on a busy machine stays responsive while it logs thousands of lost leases.", minutes="1"),
             None,
             "tests/faults/log-burst",
             binaries="",
@@ -309,7 +319,7 @@ def measuring_suites():
             About(
                 "core store cli clients",
                 "Each benchmark script still works, and the default limits allow one client a million leases. It installs the other systems.",
-                minutes="long: 9",
+                minutes="9",
             ),
             None,
             "benchmarks/comparison/brief",
@@ -405,7 +415,7 @@ def timed_suites(seed):
         ),
         Suite(
             "generated-sequences",
-            About("clients", "Each of the six drivers passes 20 new generated sequences.", minutes="long: 12"),
+            About("clients", "Each of the six drivers passes 20 new generated sequences.", minutes="12"),
             None,
             " && ".join(f"tests/conformance/run.py --seeds {seed}..{seed + 20} --jobs 5 -- {driver}" for driver in six_drivers),
             tools="go java node",
@@ -495,7 +505,7 @@ def timed_suites(seed):
         Suite(
             "kubernetes",
             About(
-                "cli deploy docs",
+                "store port cli deploy docs",
                 "On a real Kubernetes, the released chart works, the guide gives a pod its own identity, and an upgrade preserves all leases. With "
                 "`--long`: faults, the loss of all volumes, PostgreSQL and misuse.",
                 minutes="2; long: 18",
@@ -507,14 +517,14 @@ def timed_suites(seed):
         ),
         chaos(
             "increments",
-            About("raft store", "All 200,000 fenced increments survive while processes are killed.", minutes="long: 10"),
+            About("raft store", "All 200,000 fenced increments survive while processes are killed.", minutes="10"),
             None,
             "run --profile increments --minutes 10",
             {"acknowledged_increments": 200_000, "sigkills": 80},
         ),
         Suite(
             "mutations",
-            About("core raft store port cli clients", "The quick tests find each bug injected into the sources.", minutes="long: 70"),
+            About("core raft store port cli clients", "The quick tests find each bug injected into the sources.", minutes="70"),
             None,
             f"{MUTATE} --all",
             {"planted_bugs_noticed": 150},
@@ -554,7 +564,7 @@ def waiting_suites(seed):
         Suite(
             "guides",
             About(
-                "port clients docs",
+                "port cli clients docs",
                 "The examples for curl, `buf curl` and plain gRPC work as they are written. `cargo shards` counts each record once.",
                 minutes="1",
             ),
@@ -609,7 +619,7 @@ def waiting_suites(seed):
         Suite(
             "monitoring",
             About(
-                "core raft store port deploy docs",
+                "core raft store port cli deploy docs",
                 "Each alert rule fires when it should, and only then. A real Prometheus has data for the whole dashboard.",
                 minutes="0.5",
             ),
@@ -632,7 +642,7 @@ def waiting_suites(seed):
         ),
         Suite(
             "compose",
-            About("cli deploy docs", "The compose cluster starts, serves the web UI, and survives the loss of its leader.", minutes="1"),
+            About("port cli deploy docs", "The compose cluster starts, serves the web UI, and survives the loss of its leader.", minutes="1"),
             "pytest tests/system/test_compose.py",
             tools="docker compose",
             needs=("deploy/build-image.sh",),
@@ -640,7 +650,7 @@ def waiting_suites(seed):
         Suite(
             "packages",
             About(
-                "cli clients deploy docs",
+                "core store port cli clients deploy docs",
                 "The files of a release have their licences and lists of dependencies. Each refuses a late write on a minimal system, and the owner's"
                 " commands work on a copy. Every command of the operating and security guides works with the .deb and a real systemd, including the "
                 "restore of the timer's backups. Data and configs survive upgrades and removals.",
@@ -652,7 +662,9 @@ def waiting_suites(seed):
         ),
         Suite(
             "web-ui",
-            About("core port cli", "The web UI shows a late write and forces a release in Chromium, and each attack on it fails.", minutes="1.5"),
+            About(
+                "core store port cli", "The web UI shows a late write and forces a release in Chromium, and each attack on it fails.", minutes="1.5"
+            ),
             "pytest tests/system/web_ui",
             tools="chromium ip",
         ),
@@ -693,7 +705,7 @@ def waiting_suites(seed):
         Suite(
             "databases",
             About(
-                "docs",
+                "cli docs",
                 "The fences for MySQL, SQLite and Redis do not lose updates in any interleaving of two holders' statements. An update is lost if the "
                 "fence is not raised before the read.",
                 minutes="0.2",
@@ -726,7 +738,7 @@ def waiting_suites(seed):
                 "core raft store clients",
                 "Memory, open files and disk use level off in servers and in all libraries, during rollouts, rotations, revocations, backups and "
                 "prunes.",
-                minutes="long: 61",
+                minutes="61",
             ),
             None,
             "tests/conformance/soak.py --shards target/debug/examples/conformance-driver --shards target/plain-go-driver "
