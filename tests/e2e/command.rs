@@ -440,6 +440,37 @@ async fn tokens_in_dev_mode_have_production_size_and_increase_across_restarts_an
     }
 }
 
+#[test]
+fn a_controlled_dev_cluster_refuses_bad_commands_and_runs_until_its_input_ends() {
+    use std::io::{Read, Write};
+    use std::net::TcpStream;
+
+    let mut dev = std::process::Command::new(binary());
+    dev.args(["dev", "--control"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut dev = dev.spawn().unwrap();
+    let (mut input, mut replies) = (dev.stdin.take().unwrap(), lines(&mut dev));
+    let [_, endpoint, _, store]: [String; 4] =
+        serde_json::from_str(&replies.next().unwrap()).unwrap();
+    let mut connection = TcpStream::connect(endpoint).unwrap();
+    for (command, status, words) in [
+        (&b"\xff"[..], "refused", "no JSON array"),
+        (b"", "refused", "no JSON array"),
+        (br#"["revoke"]"#, "refused", "is no command; send"),
+        (br#"["revoke",""]"#, "refused", "resource"),
+        (br#"["revoke","free"]"#, "ok", ""),
+        (br#"["end-others","a#1","rival"]"#, "ok", r#""a","2","a#1""#),
+        (br#"["cut-off"]"#, "ok", ""),
+    ] {
+        input.write_all(&[command, b"\n"].concat()).unwrap();
+        let reply = replies.next().unwrap();
+        assert!(reply.starts_with(&format!("[{status:?}")) && reply.contains(words), "{reply}");
+    }
+    connection.read_to_end(&mut Vec::new()).unwrap();
+    drop(input);
+    assert!(dev.wait().unwrap().success());
+    TcpStream::connect(store).unwrap_err();
+}
+
 #[tokio::test]
 async fn dev_without_a_command_cleans_up_when_it_is_killed() {
     let mut dev = std::process::Command::new(binary())

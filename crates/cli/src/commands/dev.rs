@@ -14,6 +14,7 @@ use tokio::process::Command;
 use crate::common::{Common, Tls};
 use crate::dev::child::pid_of;
 use crate::dev::cluster::Cluster;
+use crate::dev::control;
 use crate::exit::{Exit, Failure};
 use crate::output::{Show, say};
 use crate::process::{report_spawn_error, shell_status};
@@ -66,6 +67,9 @@ pub(crate) struct DevArgs {
     /// needs --nodes 1
     #[arg(long, value_name = "HOST:PORT", value_parser = |text: &str| Address::new("address", text))]
     advertise: Option<Address>,
+    /// Run one node and a store for the test kit of a client library, which sends commands on stdin
+    #[arg(long, conflicts_with_all = ["nodes", "data_dir", "tls", "advertise", "command"])]
+    control: bool,
     /// Command to run, with its arguments
     #[arg(trailing_var_arg = true, value_name = "CMD")]
     command: Vec<OsString>,
@@ -110,6 +114,9 @@ impl Show for ConnectionInfo {
 }
 
 pub(crate) async fn run(common: &Common, args: &DevArgs) -> Result<Exit, Failure> {
+    if args.control {
+        return control::run().await;
+    }
     if args.advertise.is_some() && args.nodes != Some(1) {
         return Err(Failure::usage("--advertise is the address of one node; add --nodes 1"));
     }
@@ -147,15 +154,7 @@ pub(crate) async fn run(common: &Common, args: &DevArgs) -> Result<Exit, Failure
         say("stopping");
         Ok(Exit::Done)
     };
-    let mut work = std::pin::pin!(work);
-    let outcome = loop {
-        tokio::select! {
-            outcome = &mut work => break outcome,
-            (name, pid, status) = cluster.next_exit() => {
-                say(&format!("leasehold: {name} (pid {pid}) exited: {status}"));
-            }
-        }
-    };
+    let outcome = cluster.report_exits_during(work).await;
     cluster.stop().await;
     outcome
 }

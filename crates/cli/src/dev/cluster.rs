@@ -129,7 +129,7 @@ impl Cluster {
         reports.into_iter().filter(NodeReport::leads).max_by_key(|node| node.term)
     }
 
-    fn client_config(&self, request_timeout: Duration) -> ClientConfig {
+    pub(super) fn client_config(&self, request_timeout: Duration) -> ClientConfig {
         let (endpoints, cluster_id, connector) = (self.endpoints(), String::new(), connector());
         ClientConfig { endpoints, cluster_id, request_timeout, connector, ..Default::default() }
     }
@@ -166,6 +166,19 @@ impl Cluster {
         match deaths.next().await.flatten() {
             Some(death) => death,
             None => std::future::pending().await,
+        }
+    }
+
+    /// Runs `work`, and reports each daemon that exits meanwhile.
+    pub(crate) async fn report_exits_during<T>(&mut self, work: impl Future<Output = T>) -> T {
+        let mut work = std::pin::pin!(work);
+        loop {
+            tokio::select! {
+                outcome = &mut work => return outcome,
+                (name, pid, status) = self.next_exit() => {
+                    say(&format!("leasehold: {name} (pid {pid}) exited: {status}"));
+                }
+            }
         }
     }
 

@@ -1,0 +1,84 @@
+//! Revokes and force-releases the leases of a test cluster, without the test knowing their tokens.
+
+use std::collections::BTreeSet;
+
+use leasehold_admin::{Admin, Error};
+use leasehold_client::{Client, ClientConfig, ResourceStatus};
+use leasehold_types::{ClaimAnswer, ClaimState, FencingToken, Holder, split_slot};
+
+use crate::exit::{Failure, LEASE_LOST};
+
+/// The reason in the node's log.
+const REASON: &str = "a test";
+
+/// Revokes each lease of a resource, or the lease of one slot. Does not wait for their end.
+pub(super) async fn revoke(config: &ClientConfig, name: &str) -> Result<(), Failure> {
+    let (status, admin) =
+        (Client::new(config.clone())?.get(name).await?, Admin::new(config.clone()));
+    for token in BTreeSet::from_iter(leases(&status).map(|(_, token)| token)) {
+        allow_ended(admin.revoke(split_slot(name).0, token, REASON).await)?;
+    }
+    Ok(())
+}
+
+/// One step of a take-over: ends the leases and lock-delays of a resource or slot, except those of
+/// the holder `rival`. Waiters can get the lease next, so the caller repeats this step until the
+/// rival has the lease.
+///
+/// Returns the resource that the rival must acquire, its number of slots or 0, and the name of the
+/// slot that the rival must get. That name is empty if any slot will do.
+pub(super) async fn end_others(
+    config: &ClientConfig,
+    name: &str,
+    rival: &str,
+) -> Result<[String; 3], Failure> {
+    let (client, (resource, slot)) = (Client::new(config.clone())?, split_slot(name));
+    let target = client.get(name).await?;
+    let whole = if slot.is_some() { client.get(resource).await? } else { target.clone() };
+    // With another count, a worker could not join beside the rival.
+    let slots = whole.slot_map.map_or(slot.map_or(0, |it| it.saturating_add(1)), |map| map.slots);
+    if slot >= Some(slots) {
+        return Err(Failure::usage(format!("got {name:?}, expected a slot below {slots}")));
+    }
+    // The rival queues first, so that the old holder cannot acquire the lease again. The status
+    // truncates long queues, so it may omit the rival.
+    let is_queued = whole.queue.iter().any(|it| it.claim.holder.as_str() == rival)
+        || whole.queue_length > whole.queue.len() as u64;
+    // A rival that finds a free slot never queues.
+    let needs_slot = slots > 0 && leases(&target).all(|(holder, _)| holder.as_str() != rival);
+    if is_queued || needs_slot {
+        let delays = target.lock_delays.iter().map(|it| (&it.holder, it.token));
+        let others = leases(&target).chain(delays).filter(|(holder, _)| holder.as_str() != rival);
+        for token in BTreeSet::from_iter(others.map(|(_, token)| token)) {
+            force_release(&Admin::new(config.clone()), resource, token).await?;
+        }
+    }
+    let slot_name = slot.map(|slot| format!("{resource}#{slot}")).unwrap_or_default();
+    Ok([resource.to_owned(), slots.to_string(), slot_name])
+}
+
+async fn force_release(admin: &Admin, resource: &str, token: FencingToken) -> Result<(), Failure> {
+    allow_ended(match admin.force_release(resource, token, REASON, true).await {
+        // `work_stopped` is refused while shared leases and a lock-delay have the same token. So
+        // this step ends the leases, and the next step ends their lock-delays.
+        Err(Error::Failed(_)) => admin.force_release(resource, token, REASON, false).await,
+        result => result,
+    })
+}
+
+/// A lease can end by itself after its token was read. That is no failure.
+fn allow_ended<T>(result: Result<T, Error>) -> Result<(), Failure> {
+    match result.map_err(Failure::from) {
+        Err(failure) if failure.code != LEASE_LOST => Err(failure),
+        _ => Ok(()),
+    }
+}
+
+/// The holder and the token of each lease.
+fn leases(status: &ResourceStatus) -> impl Iterator<Item = (&Holder, FencingToken)> {
+    let all = status.lease.iter().chain(status.other_leases.iter().map(|it| &it.lease));
+    all.filter_map(|ClaimAnswer { holder, state, .. }| match state {
+        ClaimState::Held { token } => Some((holder, *token)),
+        ClaimState::Waiting { .. } => None,
+    })
+}
