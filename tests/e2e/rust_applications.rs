@@ -4,7 +4,6 @@ use std::process::Command;
 use std::time::Duration;
 
 use leasehold_client::testing::Cluster;
-use leasehold_client::{Error, LeaseGuard};
 use tokio::time::timeout;
 
 use crate::harness::{TIMEOUT, binary, text};
@@ -25,67 +24,24 @@ fn is_in_child() -> bool {
     false
 }
 
-async fn expect_notice(lease: &LeaseGuard) {
-    timeout(TIMEOUT, lease.notice()).await.unwrap();
-}
-
 #[tokio::test]
 async fn a_cut_affects_only_its_own_cluster_and_a_dropped_cluster_stops() {
     if !is_in_child() {
         return;
     }
     let (cut, other) = tokio::join!(Cluster::start(), Cluster::start());
-    let client = cut.client();
-    let lease = client.acquire("a").ttl(Duration::from_secs(3)).await.unwrap();
+    let lease = cut.client().acquire("a").ttl(Duration::from_secs(3)).await.unwrap();
     let kept = other.client().acquire("a").await.unwrap();
     cut.cut_off();
-    expect_notice(&lease).await;
-    let rival = cut.take_over("a").await;
+    timeout(TIMEOUT, lease.notice()).await.unwrap();
     cut.reconnect();
-    assert!(client.acquire("a").await.unwrap_err().is_held());
-    rival.release().await.unwrap();
     kept.release().await.unwrap();
 
-    let child = cut.env(Command::new(binary()).args(["acquire", "a"])).output().unwrap();
+    let child = cut.env(Command::new(binary()).args(["acquire", "b"])).output().unwrap();
     assert!(child.status.success(), "{child:?}");
     let store = cut.store_config().endpoints.remove(0);
     drop(cut);
     std::net::TcpStream::connect(store).unwrap_err();
-}
-
-#[tokio::test]
-async fn each_kind_of_lease_can_be_taken_over_and_revoked() {
-    if !is_in_child() {
-        return;
-    }
-    let cluster = Cluster::start().await;
-    let (client, store) = (cluster.client(), cluster.store());
-    let delay = Duration::from_secs(50);
-    for request in [
-        client.acquire("exclusive").lock_delay(delay),
-        client.acquire("shared").shared(),
-        client.acquire("slots").slots(2),
-    ] {
-        let lease = request.await.unwrap();
-        let rival = cluster.take_over(lease.resource()).await;
-        assert_eq!(rival.fenced_as(), lease.fenced_as());
-        assert!(matches!(store.fenced(&lease).get("k").await, Err(Error::Lost(_))));
-    }
-    let shard = async || client.acquire("shards").slots(4).await.unwrap();
-    let (free, kept, taken) = (shard().await, shard().await, shard().await);
-    free.release().await.unwrap();
-    let rival = cluster.take_over("shards#2").await;
-    assert_eq!(
-        (rival.fenced_as(), client.get("shards").await.unwrap().holder_count),
-        ("shards#2", 2)
-    );
-    cluster.revoke("shards#1").await;
-    assert!(client.get("shards#1").await.unwrap().lease.unwrap().is_revoked);
-    assert!(kept.release().await.is_ok() && taken.release().await.is_err());
-    let lease = client.acquire("revoked").ttl(Duration::from_secs(9)).await.unwrap();
-    cluster.revoke("revoked").await;
-    expect_notice(&lease).await;
-    assert!(lease.is_revoked());
 }
 
 #[rustfmt::skip]

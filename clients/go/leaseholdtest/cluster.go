@@ -6,13 +6,7 @@
 package leaseholdtest
 
 import (
-	"bytes"
-	"cmp"
-	"errors"
-	"fmt"
 	"os"
-	"os/exec"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -27,31 +21,26 @@ type Cluster struct {
 	Client *leasehold.Client
 	Store  *leasehold.Store
 
-	t      testing.TB
-	binary string
-	node   string // the address that bypasses the relay
-	store  string
-	relay  *relay
+	t        testing.TB
+	dev      *dev
+	endpoint string // the address of the relay
+	node     string // the address that bypasses the relay
+	store    string
 }
 
-// Start runs "leasehold dev --nodes 1" until the test ends, or its process dies. That takes about a second.
+// Start runs "leasehold dev --control" until the test ends, or its process dies. That takes about a second.
 //
 // Start changes no state of the process, so parallel tests can each have a cluster. If the application reads the
 // LEASEHOLD_* variables, call [Cluster.Setenv].
 func Start(t testing.TB) *Cluster {
 	t.Helper()
 	c := &Cluster{t: t}
-	binary, err := exec.LookPath(cmp.Or(os.Getenv("LEASEHOLD_BINARY"), "leasehold"))
-	if err != nil {
-		t.Fatalf("leaseholdtest: %v; install leasehold in the PATH, or set LEASEHOLD_BINARY to its absolute path", err)
-	}
-	c.binary, err = filepath.Abs(binary)
+	var err error
+	c.dev, err = startDev(t)
 	c.must(err)
-	c.relay, err = startRelay()
+	addresses, err := c.dev.readReply()
 	c.must(err)
-	t.Cleanup(c.relay.close)
-	c.node, c.store = c.startServers(c.endpoint())
-	c.Reconnect()
+	c.endpoint, c.node, c.store = addresses[0], addresses[1], addresses[2]
 
 	c.Client = c.newClient(c.Config())
 	c.Store, err = leasehold.NewStore(c.Config())
@@ -60,18 +49,16 @@ func Start(t testing.TB) *Cluster {
 	return c
 }
 
-func (c *Cluster) endpoint() string { return c.relay.listener.Addr().String() }
-
 // Config returns the configuration for further clients and stores of the application. It ignores the LEASEHOLD_*
 // variables, so it cannot connect to production by accident.
 func (c *Cluster) Config() leasehold.Config {
-	return leasehold.Config{Endpoints: []string{c.endpoint()}, Stores: []string{c.store}, IgnoreEnv: true}
+	return leasehold.Config{Endpoints: []string{c.endpoint}, Stores: []string{c.store}, IgnoreEnv: true}
 }
 
-// Environ returns the environment for a child process, for [exec.Cmd.Env]. It is that of this process, with the addresses
+// Environ returns the environment for a child process, for [os/exec.Cmd.Env]. It is that of this process, with the addresses
 // of this cluster in place of the LEASEHOLD_* variables.
 func (c *Cluster) Environ() []string {
-	return append(cleanEnviron(), "LEASEHOLD_ENDPOINTS="+c.endpoint(), "LEASEHOLD_STORE="+c.store)
+	return append(cleanEnviron(), "LEASEHOLD_ENDPOINTS="+c.endpoint, "LEASEHOLD_STORE="+c.store)
 }
 
 // Setenv gives this process the environment of [Cluster.Environ] until the test ends. So the zero [leasehold.Config] and
@@ -84,7 +71,7 @@ func (c *Cluster) Setenv() {
 			c.must(os.Unsetenv(name))
 		}
 	}
-	c.t.Setenv("LEASEHOLD_ENDPOINTS", c.endpoint())
+	c.t.Setenv("LEASEHOLD_ENDPOINTS", c.endpoint)
 	c.t.Setenv("LEASEHOLD_STORE", c.store)
 }
 
@@ -93,31 +80,6 @@ func cleanEnviron() []string { return slices.DeleteFunc(os.Environ(), isSetting)
 // isSetting reports whether a variable, as "NAME=value", configures Leasehold's clients or servers.
 func isSetting(variable string) bool {
 	return strings.HasPrefix(variable, "LEASEHOLD_") && !strings.HasPrefix(variable, "LEASEHOLD_BINARY=")
-}
-
-// startServers returns the addresses of the servers. The node advertises only endpoint to its clients, because they
-// would otherwise bypass the relay.
-func (c *Cluster) startServers(endpoint string) (node, store string) {
-	c.t.Helper()
-	// The servers exit when the script's stdin closes. The kernel closes that pipe even if this process is killed.
-	const script = `echo "$LEASEHOLD_ENDPOINTS $LEASEHOLD_STORE"; read -r _ || true`
-	dev := exec.Command(c.binary, "dev", "--nodes", "1", "--advertise", endpoint, "--", "/bin/sh", "-c", script)
-	var log bytes.Buffer
-	dev.Env, dev.Stderr = cleanEnviron(), &log
-	input, err := dev.StdinPipe()
-	c.must(err)
-	output, err := dev.StdoutPipe()
-	c.must(err)
-	c.must(dev.Start())
-	c.t.Cleanup(func() {
-		if err := errors.Join(input.Close(), dev.Wait()); err != nil {
-			c.t.Errorf("leaseholdtest: `%s dev` failed: %v\n%s", c.binary, err, &log)
-		}
-	})
-	if _, err := fmt.Fscanln(output, &node, &store); err != nil {
-		c.t.Fatalf("leaseholdtest: `%s dev` printed no addresses: %v", c.binary, err)
-	}
-	return node, store
 }
 
 func (c *Cluster) newClient(config leasehold.Config) *leasehold.Client {
@@ -131,10 +93,17 @@ func (c *Cluster) newClient(config leasehold.Config) *leasehold.Client {
 // CutOff closes the connections of all the application's clients to the node, and refuses new ones until
 // [Cluster.Reconnect]. Their leases get a stop notice and expire, so give them a short ttl. The store stays reachable,
 // and [Cluster.TakeOver] and [Cluster.Revoke] still work.
-func (c *Cluster) CutOff() { c.relay.disconnect() }
+func (c *Cluster) CutOff() { c.call("cut-off") }
 
 // Reconnect ends [Cluster.CutOff].
-func (c *Cluster) Reconnect() { c.relay.connect(c.node) }
+func (c *Cluster) Reconnect() { c.call("reconnect") }
+
+func (c *Cluster) call(command ...string) []string {
+	c.t.Helper()
+	values, err := c.dev.call(command...)
+	c.must(err)
+	return values
+}
 
 func (c *Cluster) must(err error) {
 	c.t.Helper()

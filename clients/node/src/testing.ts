@@ -5,29 +5,9 @@
  * @packageDocumentation
  */
 
-import { type ChildProcess, execFile, spawn } from "node:child_process";
-import { once } from "node:events";
-import { type AddressInfo, connect, createServer, type Server, type Socket } from "node:net";
-import { promisify } from "node:util";
 import { within } from "./clock.js";
+import { DevProcess } from "./dev.js";
 import { Client, type ClientConfig, type Lease, Store } from "./index.js";
-
-const RIVAL = "the-rival";
-/** The servers exit when the script's input closes, even if this process is killed. */
-const SCRIPT = 'echo "$LEASEHOLD_ENDPOINTS $LEASEHOLD_STORE"; read -r _ || true';
-const EXIT_LEASE_ENDED = 76;
-
-/** The output of `leasehold get`. */
-interface State {
-  token: number | null;
-  slots: number | null;
-  other_leases: { token: number }[];
-  lock_delays: { token: number }[];
-  queue: { holder: string }[];
-}
-
-const binary = () => process.env.LEASEHOLD_BINARY || "leasehold";
-const cleanEnv = () => Object.fromEntries(Object.entries(process.env).filter(([name]) => !/^LEASEHOLD_/.test(name)));
 
 /**
  * One node and one store for a test. It changes no state of the process, so concurrent tests can each have a cluster.
@@ -46,43 +26,24 @@ export class TestCluster implements AsyncDisposable {
   /** The settings for further clients. They ignore the process's environment. */
   readonly config: ClientConfig;
 
-  readonly #servers: ChildProcess;
-  readonly #exit: Promise<unknown>;
+  readonly #dev: DevProcess;
   readonly #node: string;
-  readonly #rival: Client;
-  /** A TCP proxy between the application and the node. */
-  readonly #relay: Server;
-  readonly #sockets = new Set<Socket>();
-  #isCutOff = false;
+  readonly #rivals: Client[] = [];
+  #closing?: Promise<void>;
 
-  private constructor(servers: ChildProcess, relay: Server, [node, store]: string[]) {
-    this.#servers = servers;
-    this.#exit = once(servers, "close");
+  private constructor(dev: DevProcess, [relay, node, store]: string[]) {
+    this.#dev = dev;
     this.#node = node;
-    this.#relay = relay.on("connection", (socket) => this.#pass(socket));
-    this.env = { LEASEHOLD_ENDPOINTS: `127.0.0.1:${(relay.address() as AddressInfo).port}`, LEASEHOLD_STORE: store };
+    this.env = { LEASEHOLD_ENDPOINTS: relay, LEASEHOLD_STORE: store };
     this.config = { env: this.env };
     this.client = new Client(this.config);
     this.store = new Store(this.config);
-    this.#rival = new Client({ env: {}, endpoints: [node], holder: RIVAL });
   }
 
-  /** Runs `leasehold dev --nodes 1` until {@link close}. That takes about a second. */
+  /** Runs `leasehold dev --control` until {@link close}. That takes about a second. */
   static async start(): Promise<TestCluster> {
-    const servers = spawn(binary(), ["dev", "--nodes", "1", "--", "/bin/sh", "-c", SCRIPT], { env: cleanEnv() });
-    let log = "";
-    servers.stderr.on("data", (chunk) => {
-      log = (log + chunk).slice(-4000);
-    });
-    const addresses = await new Promise<string>((resolve, reject) => {
-      const advice = "install leasehold in the PATH, or set LEASEHOLD_BINARY to its path";
-      servers.stdout.once("data", (chunk) => resolve(`${chunk}`));
-      servers.on("error", (error) => reject(new Error(`${error.message}; ${advice}`)));
-      servers.on("close", () => reject(new Error(`\`leasehold dev\` has failed: ${log}`)));
-    });
-    const relay = createServer({ noDelay: true }).listen(0, "127.0.0.1");
-    await once(relay, "listening");
-    return new TestCluster(servers, relay, addresses.trim().split(" "));
+    const dev = new DevProcess();
+    return new TestCluster(dev, await dev.addresses());
   }
 
   /**
@@ -90,13 +51,12 @@ export class TestCluster implements AsyncDisposable {
    * expire, so give them a short ttl. The store stays reachable.
    */
   cutOff(): void {
-    this.#isCutOff = true;
-    for (const socket of this.#sockets) socket.destroy();
+    this.#dev.call("cut-off");
   }
 
   /** Ends {@link cutOff}. */
   reconnect(): void {
-    this.#isCutOff = false;
+    this.#dev.call("reconnect");
   }
 
   /**
@@ -104,8 +64,7 @@ export class TestCluster implements AsyncDisposable {
    * renewal, within a third of its ttl.
    */
   async revoke(resource: string): Promise<void> {
-    const state = await this.#read(resource);
-    await this.#end(resource, [state, ...state.other_leases], "revoke", "--no-wait");
+    this.#dev.call("revoke", resource);
   }
 
   /**
@@ -113,73 +72,46 @@ export class TestCluster implements AsyncDisposable {
    * seen its token, so it refuses the old one. Release the lease to let the application continue.
    *
    * As after a long pause, the old holder finds out only with its next renewal or fenced call. Each waiter gets the lease
-   * and then loses it, because the competing client cannot skip it.
+   * and then loses it, because the competing client cannot skip it. With the name of a slot, such as `pool#2`, it ends
+   * and gets only that one.
    */
   async takeOver(resource: string): Promise<Lease> {
-    const force = (state: State) =>
-      this.#end(resource, [state, ...state.other_leases, ...state.lock_delays], "force-release", "--work-stopped");
-    const first = await this.#read(resource);
-    if (first.slots) await force(first); // The rival could get a free slot without a wait.
-    const acquired = this.#rival.acquire(resource, { wait: 60_000, slots: first.slots ?? undefined });
-    while (!(await within(10, acquired))) {
-      // The rival queues first, so that the old holder cannot acquire the resource again.
-      const state = await this.#read(resource);
-      if (state.queue.some(({ holder }) => holder === RIVAL)) await force(state);
+    const holder = `rival-${this.#rivals.length + 1}`;
+    const rival = new Client({ env: {}, endpoints: [this.#node], holder });
+    this.#rivals.push(rival);
+    // A claim gets the lowest free slot, so the rival holds the other free ones until it has the right one.
+    for (const others: Lease[] = []; ; ) {
+      const [whole, slots, slot] = this.#dev.call("end-others", resource, holder);
+      const acquired = rival.acquire(whole, { wait: 60_000, slots: Number(slots) || undefined });
+      while (!(await within(10, acquired))) this.#dev.call("end-others", resource, holder);
+      const lease = await acquired;
+      if (!slot || lease.fencedAs === slot) {
+        await Promise.all(others.map((other) => other.release()));
+        await this.store.fenced(lease).write([]);
+        return lease;
+      }
+      others.push(lease);
     }
-    await this.store.fenced(await acquired).write([]);
-    return acquired;
   }
 
   /** Abandons the leases of the clients, closes the clients, and ends the servers. */
-  async close(): Promise<void> {
-    this.reconnect(); // The client would otherwise wait for its timeout.
-    const clients = [this.client, this.#rival];
+  close(): Promise<void> {
+    this.#closing ??= this.#closeClients().finally(() => this.#dev.close());
+    return this.#closing;
+  }
+
+  async #closeClients(): Promise<void> {
+    const clients = [this.client, ...this.#rivals];
     try {
-      for (const client of clients) Client.abandonLeases(client);
-      await Promise.all(clients.map((client) => client.close()));
+      this.reconnect(); // The client would otherwise wait for its timeout.
     } finally {
-      this.store.close();
-      this.#relay.close();
-      this.cutOff();
-      this.#servers.stdin?.end();
-      await this.#exit;
+      for (const client of clients) Client.abandonLeases(client);
+      await Promise.all(clients.map((client) => client.close())).finally(() => this.store.close());
     }
   }
 
   /** Calls {@link close}. */
   [Symbol.asyncDispose](): Promise<void> {
     return this.close();
-  }
-
-  /** The client sees every error as a closed connection. */
-  #pass(client: Socket): void {
-    const [host, port] = this.#node.split(":");
-    const node = connect({ host, port: Number(port), noDelay: true });
-    const close = () => {
-      this.#sockets.delete(client.destroy());
-      node.destroy();
-    };
-    this.#sockets.add(client);
-    for (const socket of [client, node]) socket.on("error", close).on("close", close);
-    if (this.#isCutOff) close();
-    else client.pipe(node).pipe(client);
-  }
-
-  async #end(resource: string, leases: { token: number | null }[], ...command: string[]): Promise<void> {
-    for (const token of new Set(leases.map((lease) => lease.token).filter(Boolean))) {
-      await this.#run(...command, "--token", `${token}`, "--reason", "a test", "--", resource).catch((error) => {
-        if (error.code !== EXIT_LEASE_ENDED) throw error;
-      });
-    }
-  }
-
-  async #read(resource: string): Promise<State> {
-    return JSON.parse((await this.#run("get", "--", resource)).stdout);
-  }
-
-  #run(...command: string[]) {
-    return promisify(execFile)(binary(), ["--output", "json", "--endpoints", this.#node, ...command], {
-      env: cleanEnv(),
-    });
   }
 }

@@ -255,7 +255,7 @@ describe("leases", { concurrency: 4 }, () => {
     assert.doesNotMatch(inspect([client, kept], { depth: 9, showHidden: true }), /requestId/);
   });
 
-  test("get and takeOver know slots", async (cluster) => {
+  test("get knows slots", async (cluster) => {
     const options = { slots: 2, note: "here" };
     const leases = [await cluster.client.acquire("pool", options), await cluster.client.acquire("pool", options)];
     const holders = (await cluster.client.get("pool")).map(({ slot, token, note }) => ({ slot, token, note }));
@@ -263,9 +263,6 @@ describe("leases", { concurrency: 4 }, () => {
       holders,
       leases.map(({ slot, token }) => ({ slot, token, note: "here" })),
     );
-
-    assert.equal((await cluster.takeOver("pool")).fencedAs, "pool#0");
-    for (const lease of leases) await assert.rejects(lease.release(), LeaseLostError);
   });
 
   test("a break, a signal and close each end an observer and its connection", async (_, viaProxy) => {

@@ -1,10 +1,11 @@
-//! The two pieces of JSON that the SQL fence needs, so that the client needs no JSON library.
+//! The two pieces of JSON that the SQL fence and the test kit need, so that the client needs no JSON
+//! library.
 
 use std::fmt::{self, Write};
 use std::str::Chars;
 
 /// Displays a text as a JSON string.
-pub(super) struct Quoted<'a>(pub(super) &'a str);
+pub(crate) struct Quoted<'a>(pub(crate) &'a str);
 
 impl fmt::Display for Quoted<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -19,7 +20,7 @@ impl fmt::Display for Quoted<'_> {
 }
 
 /// Parses an array of strings as PostgreSQL writes it, which is without surrogate pairs.
-pub(super) fn parse_strings(json: &str) -> Option<Vec<String>> {
+pub(crate) fn parse_strings(json: &str) -> Option<Vec<String>> {
     let mut rest = json.trim().strip_prefix('[')?.strip_suffix(']')?.trim();
     let mut strings = Vec::new();
     while !rest.is_empty() {

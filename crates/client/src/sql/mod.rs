@@ -4,6 +4,6 @@
 //! interprets their results, for any driver.
 
 pub(crate) mod fence;
-mod json;
+pub(crate) mod json;
 #[cfg(feature = "postgres")]
 pub(crate) mod postgres;

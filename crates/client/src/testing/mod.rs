@@ -15,29 +15,25 @@
 //! # Ok(()) }
 //! ```
 
-mod relay;
+mod dev;
 
-use std::collections::BTreeSet;
 use std::fmt::Display;
-use std::io::{BufRead, BufReader};
 use std::pin::pin;
-use std::process::{Child, Command, Output, Stdio};
+use std::process::Command;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use leasehold_types::{ClaimAnswer, ClaimState, FencingToken, Holder, exit_code, split_slot};
+use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
 
 use crate::lease::nesting::outside_work;
-use crate::{Client, ClientConfig, LeaseGuard, ResourceStatus, StoreClient};
-use relay::Relay;
+use crate::{Client, ClientConfig, LeaseGuard, StoreClient};
+use dev::{Dev, remove_variables};
 
 /// The time limit for each step. It is long, because the machines that run tests are often busy.
 const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// The servers exit when this script's stdin closes. The kernel closes that pipe even if the test's
-/// process is killed.
-const SCRIPT: &str = r#"echo "$LEASEHOLD_ENDPOINTS $LEASEHOLD_STORE"; read -r _ || true"#;
 
 /// One node and one store, which run until this value is dropped.
 ///
@@ -47,27 +43,17 @@ const SCRIPT: &str = r#"echo "$LEASEHOLD_ENDPOINTS $LEASEHOLD_STORE"; read -r _ 
 /// time.
 #[derive(Debug)]
 pub struct Cluster {
+    /// The address of the relay, which `cut_off` cuts.
+    endpoint: String,
     /// The address of the node, which bypasses the relay.
     node: String,
     store: String,
-    relay: Relay,
     rivals: AtomicU64,
-    _servers: Servers,
-}
-
-/// The process of `leasehold dev`.
-#[derive(Debug)]
-struct Servers(Child);
-
-impl Drop for Servers {
-    fn drop(&mut self) {
-        // `wait` closes the child's stdin. It fails only if the child has already been reaped.
-        let _ = self.0.wait();
-    }
+    dev: Arc<Mutex<Dev>>,
 }
 
 impl Cluster {
-    /// Runs `leasehold dev --nodes 1`. That takes about a second.
+    /// Runs `leasehold dev --control`. That takes about a second.
     ///
     /// # Panics
     /// If the binary is not found, or the servers do not start.
@@ -76,31 +62,14 @@ impl Cluster {
     }
 
     fn start_blocking() -> Self {
-        let relay = must("open a port", Relay::start());
-        let mut dev = leasehold();
-        // Without --advertise, clients would learn the node's own address, and bypass the relay.
-        dev.args(["dev", "--nodes=1", &format!("--advertise={}", relay.address)]);
-        dev.args(["--", "/bin/sh", "-c", SCRIPT]).stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut servers = Servers(dev.spawn().unwrap_or_else(|error| {
-            panic!(
-                "{:?} cannot be run: {error}; install leasehold in the PATH, or set \
-                 LEASEHOLD_BINARY to its absolute path",
-                dev.get_program()
-            )
-        }));
-        let (output, mut line) = (servers.0.stdout.as_mut().expect("it is piped"), String::new());
-        must("read its addresses", BufReader::new(output).read_line(&mut line));
-        let Some((node, store)) = line.trim().split_once(' ') else {
-            panic!("`leasehold dev` exited; see its stderr, and check its version");
-        };
-        relay.forward_to(Some(node));
-        let (node, store) = (node.to_owned(), store.to_owned());
-        Self { node, store, relay, rivals: AtomicU64::new(0), _servers: servers }
+        let mut dev = must("start", Dev::spawn());
+        let [endpoint, node, store] = must("start", dev.read_reply());
+        Self { endpoint, node, store, rivals: AtomicU64::new(0), dev: Arc::new(Mutex::new(dev)) }
     }
 
     /// The settings of the application's clients, for a test that changes some of them.
     pub fn config(&self) -> ClientConfig {
-        config_for(self.relay.address.to_string())
+        config_for(self.endpoint.clone())
     }
 
     /// Like [`config`](Self::config), for a [`StoreClient`].
@@ -122,7 +91,7 @@ impl Cluster {
     /// So the child cannot connect to production by accident.
     pub fn env<'a>(&self, command: &'a mut Command) -> &'a mut Command {
         remove_variables(command);
-        command.env("LEASEHOLD_ENDPOINTS", self.relay.address.to_string());
+        command.env("LEASEHOLD_ENDPOINTS", &self.endpoint);
         command.env("LEASEHOLD_STORE", &self.store)
     }
 
@@ -131,12 +100,12 @@ impl Cluster {
     /// them a short ttl. The store stays reachable, and [`take_over`](Self::take_over) and
     /// [`revoke`](Self::revoke) still work.
     pub fn cut_off(&self) {
-        self.relay.forward_to(None);
+        let [] = must("cut off", self.dev.lock().call(&["cut-off"]));
     }
 
     /// Ends [`cut_off`](Self::cut_off). The clients reconnect automatically.
     pub fn reconnect(&self) {
-        self.relay.forward_to(Some(&self.node));
+        let [] = must("reconnect", self.dev.lock().call(&["reconnect"]));
     }
 
     /// Ends the leases and lock-delays of a resource by force, and returns the lease of a competing
@@ -153,40 +122,28 @@ impl Cluster {
     /// If the name is invalid, or the rival gets no lease within a minute.
     pub async fn take_over(&self, resource: &str) -> LeaseGuard {
         let name = format!("rival-{}", self.rivals.fetch_add(1, Ordering::Relaxed) + 1);
-        let (rival, (whole, slot)) = (self.direct_client(), split_slot(resource));
-        let mut request = rival.acquire(whole).holder(&name).wait(TIMEOUT);
-        let slot_map = must("read the resource", rival.get(whole).await).slot_map;
-        // With another count, a worker could not join beside the rival.
-        let slots = slot_map.map(|map| map.slots).or(slot.map(|slot| slot.saturating_add(1)));
-        if let Some(slots) = slots {
-            assert!(slot < Some(slots), "cannot take over {resource}: it has only {slots} slots");
-            request = request.slots(slots);
-        }
-        let end_others = async || {
-            self.force_release(&must("read the resource", rival.get(resource).await), &name).await;
-        };
+        let config = ClientConfig { request_timeout: TIMEOUT, ..config_for(self.node.clone()) };
+        let rival = Client::new(config).expect("the address is valid");
+        let end_others =
+            async || must("take over", self.call(&["end-others", resource, &name]).await);
         // A claim gets the lowest free slot, so the rival holds the other free ones until it has
         // the right one.
         let mut others = Vec::new();
         let lease = loop {
-            // Otherwise the rival could get a free slot without a wait.
-            if slots.is_some() {
-                end_others().await;
-            }
-            let mut acquire = pin!(outside_work(request.clone().into_future()));
-            let lease = loop {
-                if let Ok(lease) = tokio::time::timeout(POLL_INTERVAL, &mut acquire).await {
-                    break must("acquire the rival's lease", lease);
-                }
-                // The rival queues before the forced release, so that the old holder cannot acquire
-                // the lease again. The status truncates long queues, so it may omit the rival.
-                let status = must("read the resource", rival.get(whole).await);
-                let is_queued = status.queue.iter().any(|it| it.claim.holder.as_str() == name);
-                if is_queued || status.queue_length > status.queue.len() as u64 {
-                    end_others().await;
-                }
+            let [whole, slots, slot] = end_others().await;
+            let request = rival.acquire(&whole).holder(&name).wait(TIMEOUT);
+            let request = match must("read the number of slots", slots.parse()) {
+                0 => request,
+                slots => request.slots(slots),
             };
-            match slot.is_none_or(|slot| lease.slot() == Some(slot)) {
+            let mut acquire = pin!(outside_work(request.into_future()));
+            let lease = loop {
+                match tokio::time::timeout(POLL_INTERVAL, &mut acquire).await {
+                    Ok(lease) => break must("acquire the rival's lease", lease),
+                    Err(_) => end_others().await,
+                };
+            };
+            match slot.is_empty() || lease.fenced_as() == slot {
                 true => break lease,
                 false => others.push(lease),
             }
@@ -205,77 +162,21 @@ impl Cluster {
     /// # Panics
     /// If the name is invalid, or the node does not respond.
     pub async fn revoke(&self, resource: &str) {
-        let status = must("read the resource", self.direct_client().get(resource).await);
-        for token in BTreeSet::from_iter(leases(&status).map(|(_, token)| token)) {
-            let output = self.intervene(&["revoke", "--no-wait"], resource, token).await;
-            let has_ended = output.status.code() == Some(exit_code::LEASE_LOST.into());
-            assert!(
-                output.status.success() || has_ended,
-                "the test cluster cannot revoke {resource}: {}",
-                String::from_utf8_lossy(&output.stderr)
-            );
-        }
+        let [] = must("revoke", self.call(&["revoke", resource]).await);
     }
 
-    /// Ends the leases and lock-delays in `status`, except the rival's.
-    async fn force_release(&self, status: &ResourceStatus, rival: &str) {
-        let delays = status.lock_delays.iter().map(|it| (&it.holder, it.token));
-        let others = leases(status).chain(delays).filter(|(holder, _)| holder.as_str() != rival);
-        let resource = status.resource.as_str();
-        for token in BTreeSet::from_iter(others.map(|(_, token)| token)) {
-            // `--work-stopped` is refused while shared leases and a lock-delay have the same token.
-            // Both commands fail if the lease has ended meanwhile.
-            let output =
-                self.intervene(&["force-release", "--work-stopped"], resource, token).await;
-            if !output.status.success() {
-                self.intervene(&["force-release"], resource, token).await;
-            }
-        }
-    }
-
-    /// Runs an operator's command for one token. It bypasses the relay.
-    async fn intervene(&self, arguments: &[&str], resource: &str, token: FencingToken) -> Output {
-        let mut command = leasehold();
-        command.env("LEASEHOLD_ENDPOINTS", &self.node).args(arguments);
-        command.args([format!("--timeout={}s", TIMEOUT.as_secs()), format!("--token={token}")]);
-        command.args(["--reason=a test", "--", split_slot(resource).0]);
-        must("run a command", must("run a command", spawn_blocking(move || command.output()).await))
-    }
-
-    fn direct_client(&self) -> Client {
-        let config = ClientConfig { request_timeout: TIMEOUT, ..config_for(self.node.clone()) };
-        Client::new(config).expect("the address is valid")
+    /// Runs a command to its end even if the caller is cancelled, so no reply stays unread.
+    async fn call<const N: usize>(&self, command: &[&str]) -> Result<[String; N], String> {
+        let (dev, words) =
+            (self.dev.clone(), Vec::from_iter(command.iter().map(|&it| it.to_owned())));
+        let call = move || dev.lock().call(&Vec::from_iter(words.iter().map(String::as_str)));
+        spawn_blocking(call).await.map_err(|error| error.to_string())?
     }
 }
 
 /// The default settings, without the cluster id from the environment.
 fn config_for(address: String) -> ClientConfig {
     ClientConfig { endpoints: vec![address], cluster_id: String::new(), ..ClientConfig::default() }
-}
-
-/// The holder and the token of each lease.
-fn leases(status: &ResourceStatus) -> impl Iterator<Item = (&Holder, FencingToken)> {
-    let all = status.lease.iter().chain(status.other_leases.iter().map(|it| &it.lease));
-    all.filter_map(|ClaimAnswer { holder, state, .. }| match state {
-        ClaimState::Held { token } => Some((holder, *token)),
-        ClaimState::Waiting { .. } => None,
-    })
-}
-
-/// The binary, without this process's `LEASEHOLD_*` variables.
-fn leasehold() -> Command {
-    let binary = std::env::var_os("LEASEHOLD_BINARY").filter(|it| !it.is_empty());
-    let mut command = Command::new(binary.unwrap_or_else(|| "leasehold".into()));
-    remove_variables(&mut command);
-    command
-}
-
-fn remove_variables(command: &mut Command) {
-    for (name, _) in std::env::vars_os() {
-        if name.as_encoded_bytes().starts_with(b"LEASEHOLD_") && name != "LEASEHOLD_BINARY" {
-            command.env_remove(name);
-        }
-    }
 }
 
 #[track_caller]

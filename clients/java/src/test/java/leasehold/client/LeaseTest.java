@@ -319,16 +319,13 @@ class LeaseTest {
   }
 
   @Test
-  void getAndTakeOverKnowSlots(TestCluster cluster, Leasehold client) {
+  void getKnowsSlots(Leasehold client) {
     LeaseRequest request = client.request("pool").slots(2).note("here");
     List<Lease> leases = List.of(request.acquire(), request.acquire());
     List<Holder> holders = client.get("pool");
     assertEquals(List.of(0, 1), holders.stream().map(Holder::slot).toList());
     assertEquals(leases.get(1).token(), client.get("pool#1").get(0).token());
     assertEquals("here", holders.get(0).note());
-
-    assertEquals("pool#0", cluster.takeOver("pool").fencedAs());
-    leases.forEach(lease -> assertThrows(LeaseLostException.class, lease::release));
   }
 
   @Test

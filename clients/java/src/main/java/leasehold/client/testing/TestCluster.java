@@ -1,19 +1,16 @@
 package leasehold.client.testing;
 
-import static java.nio.charset.StandardCharsets.UTF_8;
-
-import com.google.gson.JsonObject;
-import com.google.gson.JsonParser;
 import java.io.IOException;
 import java.io.UncheckedIOException;
 import java.lang.reflect.Method;
-import java.nio.file.Files;
-import java.nio.file.Path;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
+import java.util.UUID;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.locks.LockSupport;
 import leasehold.client.ClientConfig;
 import leasehold.client.Lease;
@@ -26,48 +23,26 @@ import leasehold.client.Store;
  * have a cluster. With JUnit 5, let {@link LeaseholdExtension} start and close it.
  */
 public final class TestCluster implements AutoCloseable {
-  private static final String BINARY =
-      System.getenv().getOrDefault("LEASEHOLD_BINARY", "leasehold");
-  private static final String RIVAL = "the-rival";
-
-  /** The servers exit when the script's input closes, even if this process is killed. */
-  private static final String SCRIPT =
-      "echo \"$LEASEHOLD_ENDPOINTS $LEASEHOLD_STORE\"; read -r _ || true";
-
-  private final Process servers;
-  private final Relay relay;
-  private final String node;
-  private final String storeAddress;
+  private final DevProcess dev;
   private final Leasehold client;
-  private final Leasehold rival;
   private final Store store;
+  private final List<Leasehold> rivals = new CopyOnWriteArrayList<>();
+  private final AtomicBoolean isClosed = new AtomicBoolean();
 
-  private TestCluster(Path log) throws IOException {
-    var dev = new ProcessBuilder(BINARY, "dev", "--nodes", "1", "--", "/bin/sh", "-c", SCRIPT);
-    servers = withoutSettings(dev).redirectError(log.toFile()).start();
-    String addresses = servers.inputReader(UTF_8).readLine();
-    if (addresses == null) {
-      throw new IOException("`leasehold dev` has failed: " + Files.readString(log));
-    }
-    node = addresses.split(" ")[0];
-    storeAddress = addresses.split(" ")[1];
-    relay = new Relay(node);
+  private TestCluster(DevProcess dev) {
+    this.dev = dev;
     client = new Leasehold(config());
-    rival = new Leasehold(config().endpoints(node).holder(RIVAL));
     store = new Store(config());
   }
 
-  /** Runs {@code leasehold dev --nodes 1} until {@link #close}. That takes about a second. */
+  /** Runs {@code leasehold dev --control} until {@link #close}. That takes about a second. */
   public static TestCluster start() {
     try {
-      Path log = Files.createTempFile("leasehold-dev", ".log");
-      try {
-        return new TestCluster(log);
-      } finally {
-        Files.delete(log);
-      }
+      return new TestCluster(new DevProcess());
     } catch (IOException e) {
-      String advice = "; install leasehold in the PATH, or set LEASEHOLD_BINARY to its path";
+      String advice =
+          "; install leasehold in the PATH, or set LEASEHOLD_BINARY to its path; it must not be"
+              + " older than this library";
       throw new UncheckedIOException(e.getMessage() + advice, e);
     }
   }
@@ -91,7 +66,8 @@ public final class TestCluster implements AutoCloseable {
    * Returns the variables with this cluster's addresses. For a child process, see {@link #command}.
    */
   public Map<String, String> environment() {
-    return Map.of("LEASEHOLD_ENDPOINTS", relay.address(), "LEASEHOLD_STORE", storeAddress);
+    return Map.of(
+        "LEASEHOLD_ENDPOINTS", dev.addresses.get(0), "LEASEHOLD_STORE", dev.addresses.get(2));
   }
 
   /**
@@ -99,7 +75,7 @@ public final class TestCluster implements AutoCloseable {
    * inherits no {@code LEASEHOLD_*} variable, such as the CA of another cluster.
    */
   public ProcessBuilder command(String... programAndArguments) {
-    ProcessBuilder command = withoutSettings(new ProcessBuilder(programAndArguments));
+    ProcessBuilder command = DevProcess.withoutSettings(new ProcessBuilder(programAndArguments));
     command.environment().putAll(environment());
     return command;
   }
@@ -109,16 +85,12 @@ public final class TestCluster implements AutoCloseable {
    * a stop notice and expire, so give them a short ttl. The store stays reachable.
    */
   public void cutOff() {
-    try {
-      relay.switchOff();
-    } catch (IOException e) {
-      throw new UncheckedIOException(e);
-    }
+    dev.call("cut-off");
   }
 
   /** Ends {@link #cutOff}. */
   public void reconnect() {
-    relay.switchOn();
+    dev.call("reconnect");
   }
 
   /**
@@ -126,9 +98,7 @@ public final class TestCluster implements AutoCloseable {
    * notice with its next renewal, within a third of its ttl.
    */
   public void revoke(String resource) {
-    for (String token : tokens(read(resource), "other_leases")) {
-      run(resource, "revoke", "--token", token, "--reason", "a test", "--no-wait");
-    }
+    dev.call("revoke", resource);
   }
 
   /**
@@ -137,44 +107,52 @@ public final class TestCluster implements AutoCloseable {
    * application continue.
    *
    * <p>As after a long pause, the old holder finds out only with its next renewal or fenced call.
-   * Each waiter gets the lease and then loses it, because the competing client cannot skip it.
+   * Each waiter gets the lease and then loses it, because the competing client cannot skip it. With
+   * the name of a slot, such as {@code pool#2}, it ends and gets only that one.
    */
   public Lease takeOver(String resource) {
-    LeaseRequest request = rival.request(resource).waitUpTo(Duration.ofMinutes(1));
-    JsonObject state = read(resource);
-    if (state.get("slots") != null && !state.get("slots").toString().matches("0|null")) {
-      request = request.slots(state.get("slots").getAsInt());
-      forceRelease(resource, state); // The rival could get a free slot without a wait.
-    }
-    var acquired =
-        CompletableFuture.supplyAsync(request::acquire, task -> new Thread(task).start());
-    while (!acquired.isDone()) {
-      // The rival queues first, so that the old holder cannot acquire the resource again.
-      state = read(resource);
-      if (String.valueOf(state.get("queue")).contains(RIVAL)) {
-        forceRelease(resource, state);
+    String name = "rival/" + UUID.randomUUID();
+    var rival = new Leasehold(config().endpoints(dev.addresses.get(1)).holder(name));
+    rivals.add(rival);
+    // A claim gets the lowest free slot, so the rival holds the others until it has the right one.
+    var others = new ArrayList<Lease>();
+    while (true) {
+      List<String> reply = dev.call("end-others", resource, name);
+      LeaseRequest any = rival.request(reply.get(0)).waitUpTo(Duration.ofMinutes(1));
+      int slots = Integer.parseInt(reply.get(1));
+      LeaseRequest request = slots == 0 ? any : any.slots(slots);
+      var acquired =
+          CompletableFuture.supplyAsync(request::acquire, task -> new Thread(task).start());
+      while (!acquired.isDone()) {
+        dev.call("end-others", resource, name);
+        LockSupport.parkNanos(10_000_000);
       }
-      LockSupport.parkNanos(10_000_000);
+      Lease lease = acquired.join();
+      if (reply.get(2).isEmpty() || reply.get(2).equals(lease.fencedAs())) {
+        others.forEach(Lease::release);
+        store.fenced(lease).write();
+        return lease;
+      }
+      others.add(lease);
     }
-    store.fenced(acquired.join()).write();
-    return acquired.join();
   }
 
   /** Abandons the leases of its clients, closes them, and ends the servers. */
   @Override
   public void close() {
-    reconnect(); // The client would otherwise wait for its timeout.
-    try (store;
-        var input = servers.getOutputStream();
-        rival;
+    if (isClosed.getAndSet(true)) {
+      return;
+    }
+    try (dev;
+        store;
         client) {
+      reconnect(); // The client would otherwise wait for its timeout.
       abandonLeases(client);
-      abandonLeases(rival);
-      input.flush();
+      rivals.forEach(TestCluster::abandonLeases);
+      rivals.forEach(Leasehold::close);
     } catch (IOException e) {
       throw new UncheckedIOException(e);
     }
-    awaitExit(servers);
   }
 
   /** A closed client would renew them, but the test is over, and so is their work. */
@@ -186,66 +164,5 @@ public final class TestCluster implements AutoCloseable {
     } catch (ReflectiveOperationException e) {
       throw new IllegalStateException(e);
     }
-  }
-
-  private void forceRelease(String resource, JsonObject state) {
-    for (String token : tokens(state, "other_leases", "lock_delays")) {
-      run(resource, "force-release", "--token", token, "--work-stopped", "--reason", "a test");
-    }
-  }
-
-  /** Returns the tokens of the oldest lease, and of the claims in these lists. */
-  private static List<String> tokens(JsonObject state, String... lists) {
-    var claims = new ArrayList<>(List.of(state));
-    for (String list : lists) {
-      if (state.has(list)) {
-        state.getAsJsonArray(list).forEach(claim -> claims.add(claim.getAsJsonObject()));
-      }
-    }
-    return claims.stream()
-        .filter(claim -> claim.has("token") && !claim.get("token").isJsonNull())
-        .map(claim -> claim.get("token").getAsString())
-        .distinct()
-        .toList();
-  }
-
-  private JsonObject read(String resource) {
-    return JsonParser.parseString(run(resource, "get")).getAsJsonObject();
-  }
-
-  /** Returns the JSON output of the CLI. A lease that has ended meanwhile is no error. */
-  private String run(String resource, String... arguments) {
-    // The name goes through a pipe, because Java encodes arguments in the locale's encoding.
-    var command = new ProcessBuilder("/bin/sh", "-c", "exec \"$0\" \"$@\" -- \"$(cat)\"", BINARY);
-    command.command().addAll(List.of("--output", "json", "--endpoints", node));
-    command.command().addAll(List.of(arguments));
-    try {
-      Process process = withoutSettings(command).start();
-      try (var input = process.getOutputStream()) {
-        input.write(resource.getBytes(UTF_8));
-      }
-      var output = new String(process.getInputStream().readAllBytes(), UTF_8);
-      var errors = new String(process.getErrorStream().readAllBytes(), UTF_8);
-      int status = awaitExit(process);
-      if (status != 0 && status != 76) {
-        throw new IOException("leasehold " + arguments[0] + " has failed: " + output + errors);
-      }
-      return output;
-    } catch (IOException e) {
-      throw new UncheckedIOException(e);
-    }
-  }
-
-  /** Works on an interrupted thread. Not onExit, because that needs the common pool. */
-  private static int awaitExit(Process process) {
-    while (process.isAlive()) {
-      LockSupport.parkNanos(1_000_000);
-    }
-    return process.exitValue();
-  }
-
-  private static ProcessBuilder withoutSettings(ProcessBuilder command) {
-    command.environment().keySet().removeIf(name -> name.startsWith("LEASEHOLD_"));
-    return command;
   }
 }
