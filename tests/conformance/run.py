@@ -21,6 +21,7 @@ from pathlib import Path
 import call_scenarios  # noqa: F401, because it adds to SCENARIOS
 import identity_scenarios  # noqa: F401, because it adds to SCENARIOS
 import input_scenarios  # noqa: F401, because it adds to SCENARIOS
+import kit_scenarios  # noqa: F401, because it adds to SCENARIOS
 import report_scenarios  # noqa: F401, because it adds to SCENARIOS
 import runtime_scenarios  # noqa: F401, because it adds to SCENARIOS
 import shard_scenarios
@@ -60,7 +61,7 @@ def run_and_check(scenario, testbed, figures):
     for group in testbed.groups:
         problems += failures_of(group.verify)
     if not problems:
-        has_oracle = testbed.rival.attempts or testbed.groups or figures["input_rows"]
+        has_oracle = testbed.rival.attempts or testbed.groups or figures["input_rows"] or figures["kits"]
         problems = failures_of(testbed.end_drivers) if has_oracle else ["the rival has never tried to take a lease"]
     if problems:
         processes = [it.process for it in testbed.cluster.nodes + testbed.drivers]

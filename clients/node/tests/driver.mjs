@@ -3,6 +3,7 @@
 import os from "node:os";
 import { createInterface } from "node:readline";
 import { Client, grantFromEnv, LeaseholdError, LeaseLostError, Store, UnavailableError } from "leasehold-client";
+import { TestCluster } from "leasehold-client/testing";
 
 const { uptime } = os;
 let suspended = 0;
@@ -45,6 +46,18 @@ async function observe({ id: of, resource }) {
     }
   }
 }
+
+let kit;
+const kitCalls = {
+  async start() {
+    kit = await TestCluster.start();
+    return { endpoints: kit.env.LEASEHOLD_ENDPOINTS, store: kit.env.LEASEHOLD_STORE };
+  },
+  cut_off: () => kit.cutOff(),
+  reconnect: () => kit.reconnect(),
+  revoke: (resource) => kit.revoke(resource),
+  take_over: (resource) => kit.takeOver(resource).then((it) => ({ token: `${it.token}`, fenced_as: it.fencedAs })),
+};
 
 const operations = {
   async acquire(request) {
@@ -105,6 +118,7 @@ const operations = {
   suspend({ duration }) {
     suspended += duration;
   },
+  kit: ({ call, resource }) => kitCalls[call](resource),
   close: () => client.close(),
 };
 

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use leasehold_client::testing::Cluster;
 use leasehold_client::{
     AcquireBuilder, Client, ClientConfig, Error, FencedStore, Grant, LeaseGuard, LeaseSet, Shard,
     StoreClient,
@@ -12,7 +13,7 @@ use leasehold_clock::{Clock, MachineClock, Reading};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, BufReader};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, OnceCell};
 
 /// The machine's clocks, plus the time of all `suspend` requests.
 #[derive(Debug, Default)]
@@ -122,6 +123,7 @@ impl Driver {
             "set_note" => guard().set_note(text(&request["note"])).await?,
             "shards" => self.run_shards(request, claim).await?,
             "observe" => self.observe(request),
+            "kit" => return Ok(use_kit(request).await),
             "forget" => {}
             "suspend" => *self.clock.0.lock() += duration(&request["duration"]),
             "close" => self.client.close().await?,
@@ -199,6 +201,26 @@ impl Driver {
     fn remaining(&self, guard: &LeaseGuard) -> u128 {
         guard.bound().remaining(&self.clock.read()).as_millis()
     }
+}
+
+async fn use_kit(request: &Value) -> Value {
+    static KIT: OnceCell<Cluster> = OnceCell::const_new();
+    static RIVALS: Mutex<Vec<LeaseGuard>> = Mutex::new(Vec::new());
+    let (kit, resource) = (KIT.get_or_init(Cluster::start).await, text(&request["resource"]));
+    match text(&request["call"]) {
+        "cut_off" => kit.cut_off(),
+        "reconnect" => kit.reconnect(),
+        "revoke" => kit.revoke(resource).await,
+        "take_over" => {
+            let lease = kit.take_over(resource).await;
+            let answer =
+                json!({"token": lease.token().to_string(), "fenced_as": lease.fenced_as()});
+            RIVALS.lock().push(lease);
+            return answer;
+        }
+        _ => {}
+    }
+    json!({"endpoints": kit.config().endpoints[0], "store": kit.store_config().endpoints[0]})
 }
 
 async fn work(

@@ -21,7 +21,7 @@ import (
 type request struct {
 	ID, Of, Slots               int
 	Op, Resource, Note, Prefix  string
-	Worker, Work                string
+	Worker, Work, Call          string
 	Mutation, Key, Value        string
 	Handle                      int
 	AtMost                      int `json:"at_most"`
@@ -107,6 +107,8 @@ func main() {
 			go read(r)
 		case "put_inherited":
 			go func() { answer(r, object{}, putInherited(r)) }()
+		case "kit":
+			go func() { answer(r, useKit(r), nil) }()
 		case "nest":
 			go nest(r)
 		default:

@@ -23,6 +23,7 @@ from protocol import (
     send_notice,
     send_observer_error,
     shards_options,
+    use_kit,
     working,
 )
 
@@ -137,6 +138,8 @@ async def main() -> None:
                     answer |= describe_stats(client.stats())
                 case "suspend":
                     _native.suspend(request["duration"])
+                case "kit":
+                    answer |= await asyncio.to_thread(use_kit, request)
                 case "close":
                     await client.close()
 

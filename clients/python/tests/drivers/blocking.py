@@ -27,6 +27,7 @@ from protocol import (
     send_notice,
     send_observer_error,
     shards_options,
+    use_kit,
     working,
 )
 
@@ -136,6 +137,8 @@ def main() -> None:
                     answer |= describe_stats(client.stats())
                 case "suspend":
                     _native.suspend(request["duration"])
+                case "kit":
+                    answer |= use_kit(request)
                 case "close":
                     client.close()
 
@@ -144,6 +147,7 @@ def main() -> None:
         gevent.spawn(serve, request)
 
 
+gevent.monkey.patch_queue()
 gevent.monkey.patch_select()
 gevent.monkey.patch_thread()
 log_to_stderr()

@@ -11,9 +11,11 @@ from dataclasses import asdict
 from typing import Any
 
 from leasehold_client import AsyncLease, AsyncShard, Error, Holder, Lease, LeaseLost, Mutation, Shard, Stats, Unavailable
+from leasehold_client.testing import Cluster
 
 Message = dict[str, Any]
 SETTINGS: Message = {"timeout": int(os.environ["DRIVER_TIMEOUT"]) / 1000} if "DRIVER_TIMEOUT" in os.environ else {}
+KIT = Cluster()
 
 
 def log_to_stderr() -> None:
@@ -66,6 +68,21 @@ def describe(lease: Lease | AsyncLease) -> Message:
 def describe_stats(stats: Stats) -> Message:
     min_remaining = None if stats.min_remaining is None else int(stats.min_remaining * 1000)
     return asdict(stats) | {"wait_time": int(stats.wait_time * 1000), "min_remaining": min_remaining}
+
+
+def use_kit(request: Message) -> Message:
+    match request["call"]:
+        case "start":
+            KIT.__enter__()
+        case "cut_off":
+            KIT.cut_off()
+        case "reconnect":
+            KIT.reconnect()
+        case "revoke":
+            KIT.revoke(request["resource"])
+        case "take_over":
+            return describe(KIT.take_over(request["resource"]))
+    return {"endpoints": KIT.endpoints, "store": KIT.store_address}
 
 
 def send_notice(of: int, lease: Lease | AsyncLease) -> None:

@@ -23,6 +23,7 @@ import java.util.logging.Handler;
 import java.util.logging.Level;
 import java.util.logging.LogRecord;
 import java.util.logging.Logger;
+import leasehold.client.testing.TestCluster;
 
 /** Lets the suite in tests/conformance use the library. The README there describes the protocol. */
 final class Driver {
@@ -37,6 +38,7 @@ final class Driver {
   private final Map<String, FencedStore> handles = new ConcurrentHashMap<>();
   private final Map<Integer, Interrupter> acquires = new ConcurrentHashMap<>();
   private final ExecutorService threads = Executors.newCachedThreadPool();
+  private volatile TestCluster kit;
 
   public static void main(String[] arguments) throws IOException {
     System.setOut(new PrintStream(System.out, true, UTF_8));
@@ -153,8 +155,27 @@ final class Driver {
             "min_remaining", stats.minRemaining().map(Duration::toMillis).orElse(null));
       }
       case "suspend" -> Clock.suspend(request.number("duration") * Clock.MILLISECOND);
+      case "kit" -> useKit(request.text("call"), request.text("resource"), response);
       case "close" -> client.close();
       default -> throw new AssertionError("unknown op in " + request);
+    }
+  }
+
+  private void useKit(String call, String resource, JsonObject response) {
+    switch (call) {
+      case "start" -> {
+        kit = TestCluster.start();
+        response.addProperty("endpoints", kit.environment().get("LEASEHOLD_ENDPOINTS"));
+        response.addProperty("store", kit.environment().get("LEASEHOLD_STORE"));
+      }
+      case "cut_off" -> kit.cutOff();
+      case "reconnect" -> kit.reconnect();
+      case "revoke" -> kit.revoke(resource);
+      default -> {
+        Lease lease = kit.takeOver(resource);
+        response.addProperty("token", Long.toString(lease.token()));
+        response.addProperty("fenced_as", lease.fencedAs());
+      }
     }
   }
 
