@@ -338,7 +338,7 @@ def timed_suites(seed):
     """The suites that check timeouts. They run one at a time."""
 
     def conformance(name, about, driver, build, tools="", options=""):
-        minimums = {"scenarios": 72 if "--without-shards" in options else 87, "input_rows": 100, "leases": 11_000, "rival_attempts": 200}
+        minimums = {"scenarios": 73 if "--without-shards" in options else 88, "input_rows": 100, "leases": 11_000, "rival_attempts": 200}
         minimums |= {"sequences": 3, "faults": 20, "losses": 15, "refusals": 10}
         command = f"tests/conformance/run.py {options} JSON -- {driver}"
         return Suite(f"conformance-{name}", about, command, None, minimums, gate=True, tools=f"{tools} openssl", needs=(build,))

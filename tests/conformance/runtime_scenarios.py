@@ -19,7 +19,7 @@ UPTIME = {"/proc/uptime": "1000.00 1000.00\n"}
 def a_lease_ends_in_time_on_a_slewed_clock(testbed):
     # Not in the testbed's directory, because a tmpfs may forbid programs.
     library = Path(testbed.stack.enter_context(tempfile.TemporaryDirectory())) / "slew.so"
-    testkit.run("cc", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("slew.c"))
+    testkit.run("cc", "-Wall", "-Wextra", "-Werror", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("slew.c"))
     driver = testbed.connected_driver(command=with_files(testbed, UPTIME, ["env", f"LD_PRELOAD={library}", *testbed.command]))
     expect("slew.c: the clocks are slow" in driver.process.output(), "the library that slews the clock was not loaded")
     lease = driver.acquire("a")

@@ -4,5 +4,3 @@ pub(crate) mod handles;
 pub(crate) mod monitor;
 pub(crate) mod rules;
 pub(crate) mod session;
-
-pub(crate) use handles::nesting;

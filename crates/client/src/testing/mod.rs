@@ -27,7 +27,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
 
-use crate::lease::nesting::outside_work;
+use crate::lease::handles::nesting::outside_work;
 use crate::{Client, ClientConfig, LeaseGuard, StoreClient};
 use dev::{Dev, remove_variables};
 
