@@ -23,16 +23,19 @@ import os
 import pathlib
 import random
 import shlex
+import signal
 import subprocess
 import sys
 import textwrap
 import time
+import tomllib
 
 from suites import BUILDS, GO_DRIVER, JARS, NPM_PACKAGE, SUBJECTS, WHEEL, Suite, groups
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 LOGS = ROOT / "target" / "suites"
 LINES_AFTER_FAILURE = 80
+ABOUT = tomllib.loads((ROOT / "tests" / "subjects.toml").read_text())
 os.environ["PATH"] = f"{ROOT}/target/python/bin:{ROOT}/target/go/bin:{os.environ['PATH']}"
 
 
@@ -112,8 +115,9 @@ def run(suite, command, prefix):
 
 def describe(suite: Suite) -> str:
     profile = "gate" if suite.gate or not suite.is_in_profiles else "full" if suite.command else "long"
-    purpose = textwrap.fill(suite.about.purpose, 120, initial_indent="    ", subsequent_indent="    ")
-    return f"{suite.name:<24}{profile:<6}{suite.about.subjects:<46}minutes: {suite.about.minutes}\n{purpose}"
+    about = ABOUT[suite.name]
+    purpose = textwrap.fill(about["purpose"], 120, initial_indent="    ", subsequent_indent="    ")
+    return f"{suite.name:<24}{profile:<6}{about['subjects']:<46}minutes: {about['minutes']}\n{purpose}"
 
 
 def main():
@@ -129,6 +133,9 @@ def main():
     )
     options = parser.parse_intermixed_args()
     names = {suite.name: suite for group in groups(options.seed, "debug").values() for suite in group}
+    for name in names | ABOUT:
+        if name not in names or name not in ABOUT or not set(ABOUT[name]["subjects"].split(" ")) <= set(SUBJECTS):
+            sys.exit(f"tests/run.py: {name} must be in tests/suites.py, and in tests/subjects.toml with some of {', '.join(SUBJECTS)}")
     subjects = set(options.suites) & set(SUBJECTS)
     is_gate = not (options.full or options.long or subjects) and all(names[name].gate for name in options.suites if name in names)
     profile = "debug" if is_gate else "release"
@@ -144,7 +151,7 @@ def main():
         for suite in by_group[group]:
             command, other = (suite.long, suite.command) if options.long else (suite.command, suite.long)
             is_in_profile = suite.is_in_profiles and (suite.gate if is_gate else command)
-            has_subject = command and subjects.intersection(suite.about.subjects.split())
+            has_subject = command and subjects.intersection(ABOUT[suite.name]["subjects"].split())
             if suite.name in options.suites or has_subject or (is_in_profile and group in (options.suites or by_group)):
                 yield suite, command or other
 
@@ -152,6 +159,7 @@ def main():
     if not suites:
         sys.exit(f"tests/run.py: this profile has no suite in {', '.join(options.suites)}; try another: --full or --long")
     if options.list:
+        signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # for `| head`
         is_chosen = options.suites or options.full or options.long
         print("\n".join(map(describe, suites if is_chosen else names.values())))
         return

@@ -14,12 +14,12 @@ from pathlib import Path
 
 import testkit
 from planting import Bug, main
+from suites import GO_RACE
 
 HERE = Path(__file__).resolve().parent
 LIBRARY = HERE.parents[1] / "clients" / "go"
-# The flags of tests/run.py, whose build has filled the cache.
-RACE = "-race -gcflags=crypto/internal/...=-race=false"
-GO = {"CC": "gcc"} | os.environ | {"CGO_ENABLED": "1", "GOFLAGS": RACE, "GOPROXY": "off", "GOTOOLCHAIN": "local"}
+# With the flags of the driver's build, which has filled the cache.
+GO = {"CC": "gcc"} | os.environ | {"CGO_ENABLED": "1", "GOFLAGS": GO_RACE, "GOPROXY": "off", "GOTOOLCHAIN": "local"}
 # Used instead of a rule number for the rules of docs/shards.md.
 SHARDS = "S"
 
