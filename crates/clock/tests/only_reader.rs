@@ -40,7 +40,7 @@ fn the_wall_clock_is_used_only_for_tokens_and_display() {
     let mut readers = mentions("SystemTime");
     // A watch hands a node's time to the application, but reads no clock.
     let clock_reads = [mentions("::now"), mentions(".elapsed(")].concat();
-    readers.retain(|path| !path.ends_with("lease/watch.rs") || clock_reads.contains(path));
+    readers.retain(|path| !path.ends_with("handles/watch.rs") || clock_reads.contains(path));
     let is_initialisation = |path: &PathBuf| path.ends_with("../clock/src/first_token.rs");
     assert!(matches!(&readers[..], [one] if is_initialisation(one)), "{readers:?}");
     let for_people = [
