@@ -3,7 +3,8 @@ import java.util.StringJoiner;
 import leasehold.client.Leasehold;
 
 /**
- * Times acquire-release pairs with the Java library, as `benchmarks/comparison/clients.py` describes.
+ * Times acquire-release pairs with the Java library, as `benchmarks/comparison/clients.py`
+ * describes.
  */
 class Pairs {
   public static void main(String[] arguments) {
