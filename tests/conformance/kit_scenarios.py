@@ -59,6 +59,13 @@ def the_test_kit_controls_its_cluster(testbed) -> dict[str, int]:
     for resource, expected in {"revoked": [True, True], "shards": [True, False], AWKWARD_NAME: [True]}.items():
         expect(revoked(resource) == expected, f"the revocations of {resource!r} must be {expected}, but are {revoked(resource)}")
 
+    # A status lists only 101 leases.
+    *_, last = acquire("many", 103, slots=103)
+    call("revoke", "many")
+    expect(revoked("many#102") == [True], "the kit must revoke each lease")
+    call("take_over", "many")
+    last.send("release").fails("LOST")
+
     [held] = acquire("queue")
     app.start_acquire("queue", HOUR, FOREVER, lock_delay=HOUR)
     wait_for(lambda: get("queue")["queue_length"], "the waiter")

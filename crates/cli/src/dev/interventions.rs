@@ -13,9 +13,9 @@ const REASON: &str = "a test";
 
 /// Revokes each lease of a resource, or the lease of one slot. Does not wait for their end.
 pub(super) async fn revoke(config: &ClientConfig, name: &str) -> Result<(), Failure> {
-    let (status, admin) =
-        (Client::new(config.clone())?.get(name).await?, Admin::new(config.clone()));
-    for token in BTreeSet::from_iter(leases(&status).map(|(_, token)| token)) {
+    let (client, admin) = (Client::new(config.clone())?, Admin::new(config.clone()));
+    let parts = complete(&client, client.get(name).await?).await?;
+    for token in BTreeSet::from_iter(parts.iter().flat_map(leases).map(|(_, token)| token)) {
         allow_ended(admin.revoke(split_slot(name).0, token, REASON).await)?;
     }
     Ok(())
@@ -44,17 +44,33 @@ pub(super) async fn end_others(
     // truncates long queues, so it may omit the rival.
     let is_queued = whole.queue.iter().any(|it| it.claim.holder.as_str() == rival)
         || whole.queue_length > whole.queue.len() as u64;
+    let parts = complete(&client, target).await?;
+    let held = || parts.iter().flat_map(leases);
     // A rival that finds a free slot never queues.
-    let needs_slot = slots > 0 && leases(&target).all(|(holder, _)| holder.as_str() != rival);
+    let needs_slot = slots > 0 && held().all(|(holder, _)| holder.as_str() != rival);
     if is_queued || needs_slot {
-        let delays = target.lock_delays.iter().map(|it| (&it.holder, it.token));
-        let others = leases(&target).chain(delays).filter(|(holder, _)| holder.as_str() != rival);
+        let delays = parts.iter().flat_map(|it| &it.lock_delays).map(|it| (&it.holder, it.token));
+        let others = held().chain(delays).filter(|(holder, _)| holder.as_str() != rival);
         for token in BTreeSet::from_iter(others.map(|(_, token)| token)) {
             force_release(&Admin::new(config.clone()), resource, token).await?;
         }
     }
     let slot_name = slot.map(|slot| format!("{resource}#{slot}")).unwrap_or_default();
     Ok([resource.to_owned(), slots.to_string(), slot_name])
+}
+
+/// The status itself, or that of each slot if it has too many leases or lock-delays to list them.
+async fn complete(client: &Client, status: ResourceStatus) -> Result<Vec<ResourceStatus>, Failure> {
+    let listed = leases(&status).count() + status.lock_delays.len();
+    let is_truncated = status.holder_count + status.lock_delay_count > listed as u64;
+    let Some(map) = status.slot_map.as_ref().filter(|_| is_truncated) else {
+        return Ok(vec![status]);
+    };
+    let mut slots = Vec::new();
+    for slot in 0..map.slots {
+        slots.push(client.get(&format!("{}#{slot}", status.resource)).await?);
+    }
+    Ok(slots)
 }
 
 async fn force_release(admin: &Admin, resource: &str, token: FencingToken) -> Result<(), Failure> {
