@@ -93,10 +93,17 @@ func (c *Cluster) newClient(config leasehold.Config) *leasehold.Client {
 // CutOff closes the connections of all the application's clients to the node, and refuses new ones until
 // [Cluster.Reconnect]. Their leases get a stop notice and expire, so give them a short ttl. The store stays reachable,
 // and [Cluster.TakeOver] and [Cluster.Revoke] still work.
-func (c *Cluster) CutOff() { c.call("cut-off") }
+func (c *Cluster) CutOff() { c.setRelay("cut-off") }
 
 // Reconnect ends [Cluster.CutOff].
-func (c *Cluster) Reconnect() { c.call("reconnect") }
+func (c *Cluster) Reconnect() { c.setRelay("reconnect") }
+
+// setRelay may run in any goroutine, even after the test, because a timer often calls it.
+func (c *Cluster) setRelay(command string) {
+	if _, err := c.dev.call(command); err != nil && err != errClosed {
+		c.t.Errorf("leaseholdtest: %v", err)
+	}
+}
 
 func (c *Cluster) call(command ...string) []string {
 	c.t.Helper()

@@ -22,6 +22,13 @@ func must(t *testing.T, err error) {
 	}
 }
 
+func TestATimerMayReconnectAfterTheTest(t *testing.T) {
+	t.Parallel()
+	var cluster *leaseholdtest.Cluster
+	t.Run("ended", func(t *testing.T) { cluster = leaseholdtest.Start(t) })
+	cluster.Reconnect() // An error would panic here.
+}
+
 func TestParallelTestsEachHaveTheirOwnCluster(t *testing.T) {
 	t.Parallel()
 	before := os.Environ()

@@ -17,7 +17,10 @@ type dev struct {
 	mu       sync.Mutex // held from a command to its reply
 	commands *json.Encoder
 	replies  *json.Decoder
+	isClosed bool
 }
+
+var errClosed = errors.New("the test has ended")
 
 // startDev runs the process until the test ends. Its first reply has the addresses.
 func startDev(t testing.TB) (*dev, error) {
@@ -32,18 +35,25 @@ func startDev(t testing.TB) (*dev, error) {
 	if err := command.Start(); err != nil {
 		return nil, fmt.Errorf("%w; install leasehold in the PATH, or set LEASEHOLD_BINARY to its absolute path", err)
 	}
+	d := &dev{commands: json.NewEncoder(input), replies: json.NewDecoder(output)}
 	t.Cleanup(func() {
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		d.isClosed = true
 		if err := errors.Join(input.Close(), command.Wait()); err != nil {
 			t.Errorf("leaseholdtest: `%v` failed: %v\n%s", command, err, &log)
 		}
 	})
-	return &dev{commands: json.NewEncoder(input), replies: json.NewDecoder(output)}, nil
+	return d, nil
 }
 
 // call sends a command, and returns the values of its reply.
 func (d *dev) call(command ...string) ([]string, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	if d.isClosed {
+		return nil, errClosed
+	}
 	if err := d.commands.Encode(command); err != nil {
 		return nil, err
 	}

@@ -13,7 +13,7 @@ function openPipe(): { reader: number; writer: number } {
   const directory = mkdtempSync(join(tmpdir(), "leasehold-"));
   try {
     const path = join(directory, "pipe");
-    execFileSync("mkfifo", [path]);
+    execFileSync("mkfifo", [path], { env: { PATH: `${process.env.PATH ?? ""}:/usr/bin:/bin` } });
     const both = openSync(path, "r+"); // Otherwise, opening one end would wait for the other.
     const ends = { reader: openSync(path, "r"), writer: openSync(path, "w") };
     closeSync(both);
@@ -29,13 +29,14 @@ export class DevProcess {
   readonly #replies = openPipe();
   readonly #exit: Promise<unknown>;
   #log = "";
-  #isClosed = false;
+  isClosed = false;
 
   constructor() {
     const env = Object.fromEntries(Object.entries(process.env).filter(([name]) => !/^LEASEHOLD_/.test(name)));
     const [input, output] = [this.#commands.reader, this.#replies.writer];
     const binary = process.env.LEASEHOLD_BINARY || "leasehold";
-    const child = spawn(binary, ["dev", "--control"], { env, stdio: [input, output, "pipe"] });
+    // In its own session, so that the cluster still serves the test's cleanup after Ctrl-C.
+    const child = spawn(binary, ["dev", "--control"], { env, detached: true, stdio: [input, output, "pipe"] });
     for (const end of [input, output]) closeSync(end);
     const record = (text: unknown) => {
       this.#log = (this.#log + text).slice(-4000);
@@ -54,7 +55,7 @@ export class DevProcess {
 
   /** Sends a command, and returns the values of its reply. It blocks, because `cutOff` returns no promise. */
   call(...command: string[]): string[] {
-    if (this.#isClosed) throw new Error("the test cluster is closed");
+    if (this.isClosed) throw new Error("the test cluster is closed");
     writeFileSync(this.#commands.writer, `${JSON.stringify(command)}\n`);
     return this.#readReply([]);
   }
@@ -72,8 +73,8 @@ export class DevProcess {
 
   /** Ends the servers, and waits for their exit. */
   async close(): Promise<void> {
-    if (!this.#isClosed) for (const end of [this.#commands.writer, this.#replies.reader]) closeSync(end);
-    this.#isClosed = true;
+    if (!this.isClosed) for (const end of [this.#commands.writer, this.#replies.reader]) closeSync(end);
+    this.isClosed = true;
     await this.#exit;
   }
 }

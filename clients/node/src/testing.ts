@@ -51,12 +51,12 @@ export class TestCluster implements AsyncDisposable {
    * expire, so give them a short ttl. The store stays reachable.
    */
   cutOff(): void {
-    this.#dev.call("cut-off");
+    if (!this.#dev.isClosed) this.#dev.call("cut-off");
   }
 
   /** Ends {@link cutOff}. */
   reconnect(): void {
-    this.#dev.call("reconnect");
+    if (!this.#dev.isClosed) this.#dev.call("reconnect");
   }
 
   /**

@@ -40,6 +40,7 @@ export function test(name, body) {
     } finally {
       await Promise.allSettled(cleanups.map((cleanup) => cleanup()));
       await cluster.close();
+      cluster.reconnect(); // A late timer must not throw.
     }
   });
 }

@@ -26,6 +26,7 @@ def test_the_test_cluster_redirects_existing_clients_and_restores_the_environmen
             cluster.reconnect()
             assert client.get(resource)[0].token == rival.check()
         assert os.environ == before and raises(Error, lambda: client.acquire("later")).reason == "CLOSED"
+        cluster.reconnect()  # A late timer must not fail.
     """)
     with client.acquire(resource):
         program.finish()

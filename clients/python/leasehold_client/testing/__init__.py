@@ -64,11 +64,11 @@ class Cluster:
 
     def cut_off(self) -> None:
         """Disconnects the application's clients from the node, even in child processes. They still reach the store."""
-        self._dev.call("cut-off")
+        self._dev.call_unless_closed("cut-off")
 
     def reconnect(self) -> None:
         """Ends `cut_off`. The clients reconnect automatically."""
-        self._dev.call("reconnect")
+        self._dev.call_unless_closed("reconnect")
 
     def take_over(self, resource: str) -> Lease:
         """Ends the leases and lock-delays of a resource by force, and returns the lease of a rival client.

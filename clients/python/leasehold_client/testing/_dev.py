@@ -29,6 +29,10 @@ class DevProcess:
             self._process.stdin.flush()
             return self._read_reply()
 
+    def call_unless_closed(self, command: str) -> None:
+        if self._process.returncode is None:
+            self.call(command)
+
     def close(self) -> None:
         # Closing stdin is not enough, because a forked child may keep the pipe open.
         self._process.terminate()

@@ -2,6 +2,7 @@ package leasehold.client;
 
 import static leasehold.client.Support.BINARY;
 import static leasehold.client.Support.assertFails;
+import static org.junit.jupiter.api.Assertions.assertDoesNotThrow;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertTrue;
@@ -31,6 +32,13 @@ class EnvironmentTest {
     command.environment().put("LEASEHOLD_BINARY", BINARY);
     command.environment().put("PROGRAM", program.getName());
     Support.run(command);
+  }
+
+  @Test
+  void aTimerMayReconnectAClosedCluster() throws Exception {
+    var cluster = TestCluster.start();
+    cluster.close();
+    assertDoesNotThrow(cluster::reconnect);
   }
 
   @Test

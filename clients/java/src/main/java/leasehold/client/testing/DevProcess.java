@@ -18,6 +18,7 @@ final class DevProcess implements AutoCloseable {
   final List<String> addresses;
 
   private final Process process;
+  private boolean isClosed;
 
   DevProcess() throws IOException {
     String binary = System.getenv().getOrDefault("LEASEHOLD_BINARY", "leasehold");
@@ -43,6 +44,12 @@ final class DevProcess implements AutoCloseable {
     }
   }
 
+  synchronized void callUnlessClosed(String command) {
+    if (!isClosed) {
+      call(command);
+    }
+  }
+
   private List<String> readReply() throws IOException {
     String line = process.inputReader(UTF_8).readLine();
     if (line == null) {
@@ -57,7 +64,8 @@ final class DevProcess implements AutoCloseable {
 
   /** Works on an interrupted thread. Not onExit, because that needs the common pool. */
   @Override
-  public void close() throws IOException {
+  public synchronized void close() throws IOException {
+    isClosed = true;
     process.getOutputStream().close();
     while (process.isAlive()) {
       LockSupport.parkNanos(1_000_000);

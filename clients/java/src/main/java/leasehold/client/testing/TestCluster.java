@@ -85,12 +85,12 @@ public final class TestCluster implements AutoCloseable {
    * a stop notice and expire, so give them a short ttl. The store stays reachable.
    */
   public void cutOff() {
-    dev.call("cut-off");
+    dev.callUnlessClosed("cut-off");
   }
 
   /** Ends {@link #cutOff}. */
   public void reconnect() {
-    dev.call("reconnect");
+    dev.callUnlessClosed("reconnect");
   }
 
   /**
