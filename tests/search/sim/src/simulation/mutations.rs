@@ -35,6 +35,8 @@ pub(crate) struct InjectorState {
     reads: BTreeMap<String, lease::GetResponse>,
     /// The last request id seen on any session.
     request_id: Bytes,
+    /// The tokens whose first response was lost.
+    lost_grants: BTreeSet<u64>,
 }
 
 impl InjectorState {
@@ -209,6 +211,15 @@ impl BugInjector {
         }
     }
 
+    /// A promise of the whole ttl is wrong only in the response to a retry, which random faults
+    /// rarely cause. So with that bug, the first response of each grant is lost.
+    fn loses_grant(&self, acquired: &lease::SessionAcquired) -> bool {
+        let state = acquired.claim.as_ref().and_then(|claim| claim.state.as_ref());
+        let Some(lease::claim::State::Lease(lease)) = state else { return false };
+        self.mutation == Mutation::AnswersPromiseAWholeTtl
+            && self.memory.lock().lost_grants.insert(lease.token)
+    }
+
     fn rewrite_session_response(&self, response: &mut lease::SessionResponse) {
         let change = |claim: &mut lease::Claim| {
             let Some(lease::claim::State::Lease(lease)) = &mut claim.state else { return };
@@ -224,6 +235,9 @@ impl BugInjector {
             }
             Some(Message::Welcome(welcome)) if self.mutation == Mutation::LeaderIsNotNamed => {
                 (welcome.leader_id, welcome.leader_address) = (0, String::new());
+            }
+            Some(Message::Acquired(acquired)) if self.loses_grant(acquired) => {
+                response.message = None
             }
             Some(Message::Acquired(acquired)) => acquired.claim.iter_mut().for_each(change),
             Some(Message::Renewed(renewed)) => {

@@ -213,6 +213,7 @@ impl Mutation {
     /// has not exercised that check.
     pub fn expected_oracle(self) -> Option<&'static str> {
         match self {
+            Self::AnswersPromiseAWholeTtl => Some("C1"),
             Self::RestartedNodeGivesNoVotes => Some("L1"),
             Self::LeaderClockRunsSlow => Some("L2"),
             Self::VotesDeposeALeader => Some("L3"),
