@@ -57,6 +57,10 @@ def follows_a_restored_cluster(testbed, driver):
         return attempt.answer["error"] == "OTHER_CLUSTER"
 
     wait_for(reports_conflict, "OTHER_CLUSTER for a try-lock")
+    # The first waiter can spend the whole conflict in a backoff, so a second one starts during it.
+    late = driver.start_acquire("late", HOUR, FOREVER)
+    wait_for(reports_conflict, "OTHER_CLUSTER for another try-lock")
+    expect(not late.answer, f"the waiter has ended with {late.answer}")
     expect(lease.check() and not cluster.queue("busy"), "the client has left its cluster while its lease was valid")
 
     # The lost lease leaves a Cancel that the old cluster will never confirm.
@@ -65,7 +69,7 @@ def follows_a_restored_cluster(testbed, driver):
     expect(not waiter.answer, f"the waiter has ended with {waiter.answer}")
     driver.wait_for_leader(int(held["token"]), "")
     cluster.release(held)
-    testbed.stays_held(0, waiter.lease(), driver.acquire("own", HOUR))
+    testbed.stays_held(0, waiter.lease(), late.lease(), driver.acquire("own", HOUR))
 
 
 @scenario(80, has_store=True)
