@@ -50,8 +50,15 @@ impl Store {
     pub fn restart(self, backend: impl redb::StorageBackend, floor: u64) -> Self {
         let Self { storage, mut model } = self;
         storage.close().expect(IN_MEMORY);
+        let storage = open(backend, floor);
+        // A raised floor skips a random number of revisions, which the model cannot predict.
+        if floor > model.floor_of("") && model.writes > 0 {
+            let skipped = contents(&storage).revision;
+            assert!(skipped > model.writes);
+            (model.writes, model.first_revision) = (skipped, skipped);
+        }
         model.apply(&adopt(floor.max(1))).expect("the model only raises its floor");
-        let store = Self { storage: open(backend, floor), model };
+        let store = Self { storage, model };
         store.compare();
         store
     }

@@ -73,9 +73,9 @@ struct ResourceModel {
 pub(crate) struct Model {
     resources: BTreeMap<String, ResourceModel>,
     cluster_id: Option<ClusterId>,
-    writes: u64,
+    pub(crate) writes: u64,
     /// The revision of an unknown or pruned resource.
-    first_revision: u64,
+    pub(crate) first_revision: u64,
     /// All floors that were ever set, each with its prefix.
     floors: Vec<(String, u64)>,
     highest_token: u64,
