@@ -49,10 +49,11 @@ pub(super) async fn end_others(
     // A rival that finds a free slot never queues.
     let needs_slot = slots > 0 && held().all(|(holder, _)| holder.as_str() != rival);
     if is_queued || needs_slot {
+        let admin = Admin::new(config.clone());
         let delays = parts.iter().flat_map(|it| &it.lock_delays).map(|it| (&it.holder, it.token));
         let others = held().chain(delays).filter(|(holder, _)| holder.as_str() != rival);
         for token in BTreeSet::from_iter(others.map(|(_, token)| token)) {
-            force_release(&Admin::new(config.clone()), resource, token).await?;
+            force_release(&admin, resource, token).await?;
         }
     }
     let slot_name = slot.map(|slot| format!("{resource}#{slot}")).unwrap_or_default();
