@@ -137,6 +137,14 @@ async fn the_share_follows_each_event_and_each_new_listing() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_worker_queues_up_to_a_thousand_claims_at_a_time() {
+    let fixture = Fixture::new(vec![member(1, 2_000)]);
+    let shards = fixture.worker(2_000).start().unwrap();
+    let _shard = next(&shards).await;
+    assert_eq!(fixture.share().await, 1 + 1_000);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_shard_is_released_after_its_work_and_skips_the_lock_delay_only_if_the_work_finished() {
     for cause in ["leave", "drop", "lost membership"] {
         for (delay, finishes) in [ms(10), TTL * 3].map(|it| [(it, true), (it, false)]).concat() {

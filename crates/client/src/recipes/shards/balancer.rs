@@ -13,7 +13,7 @@ use super::group::{Change, Group, Member, Rank};
 use crate::lease::monitor::WorkerStats;
 
 /// Maximum number of queued claims per worker. A larger rebalance takes several rounds.
-const CLAIMS_MAX: usize = 64;
+const CLAIMS_MAX: usize = 1_000;
 /// How long a worker announces its capacity after a refused claim. Each retry renews this time.
 const REFUSAL_LIMIT: Duration = Duration::from_secs(5);
 /// The shards' owners are counted this long after a change of the group, so that moves have ended.

@@ -4,6 +4,7 @@ use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::future::try_join;
 use leasehold_types::{BadField, ClaimState, FencingToken, LeaseKind, WorkerNote};
 use tokio::sync::{mpsc, watch};
 
@@ -53,7 +54,10 @@ impl Membership<'_> {
     /// shards to a worker that cannot learn its share, or cannot announce its capacity.
     async fn serve(&self) -> Result<(), Error> {
         // Check before joining, so that a misconfigured worker does not disturb the group.
-        self.check_count(None).await?;
+        let Options { slot, prefix, .. } = self.options;
+        let (listing, shards) =
+            try_join(slot.client.list(prefix), slot.client.get(&slot.target)).await?;
+        self.check_count(&listing, &shards, None)?;
         let note = *self.notes.borrow();
         let WorkerLease(lease) = &WorkerLease(self.acquire(note).await?);
         let error = tokio::select! {
@@ -101,12 +105,14 @@ impl Membership<'_> {
         lease.await
     }
 
-    /// Lists the workers. Fails if an older worker or the holder of a shard uses a different shard
-    /// count.
-    async fn check_count(&self, own: Option<FencingToken>) -> Result<Listing, Error> {
-        let Options { slot, prefix, note: WorkerNote { count, .. }, .. } = self.options;
-        let listing = slot.client.list(prefix).await?;
-        let shards = slot.client.get(&slot.target).await?;
+    /// Fails if an older worker or the holder of a shard uses a different shard count.
+    fn check_count(
+        &self,
+        listing: &Listing,
+        shards: &ResourceStatus,
+        own: Option<FencingToken>,
+    ) -> Result<(), Error> {
+        let Options { slot, note: WorkerNote { count, .. }, .. } = self.options;
         let older = listing.resources.iter().filter_map(|status| {
             let member = member(status).filter(|it| own.is_none_or(|own| it.token < own))?;
             Some((&status.lease.as_ref()?.holder, member.note.count))
@@ -124,13 +130,16 @@ impl Membership<'_> {
             );
             return Err(BadField::new("count", count.to_string(), allowed).into());
         }
-        Ok(listing)
+        Ok(())
     }
 
     /// Lists and watches the group. While only the watch fails, the worker polls.
     async fn track_group(&self, lease: &LeaseGuard) -> Result<!, Error> {
         let options = self.options;
-        let mut listing = self.check_count(Some(lease.token())).await?;
+        let mut listing = options.client().list(&options.prefix).await?;
+        // Read the shards after the workers, because a worker can leave and still hold its shards.
+        let shards = options.client().get(&options.slot.target).await?;
+        self.check_count(&listing, &shards, Some(lease.token()))?;
         options.has_joined.store(true, Ordering::Relaxed);
         loop {
             let ranked = |it: &ResourceStatus| Some((Rank::of(it.resource.as_str()), member(it)?));
