@@ -76,7 +76,18 @@ const operations = {
   },
   async acquire_all(request) {
     const set = await client.acquireAll(request.resources, options(request));
+    leases.set(request.id, set);
     return { tokens: set.leases.map((lease) => `${lease.token}`) };
+  },
+  release_all: (_, set) => set.release(),
+  get: async ({ resource }) => void (await client.get(resource)),
+  async store({ call: op, keys, size }, lease) {
+    const data = store.fenced(lease);
+    if (op === "get") return { size: (await data.get(keys[0]))?.value.length ?? 0 };
+    if (op === "list") return { size: (await data.list(keys[0])).length };
+    if (op === "once") return { size: Number(await data.once(keys[0], () => {})) };
+    await data.write(keys.map((key) => (op === "delete" ? { op, key } : { op, key, value: Buffer.alloc(size, "x") })));
+    return { size: 0 };
   },
   nest: ({ resource, ttl }) =>
     client.run(resource, { ttl }, () => client.run(resource, { ttl, wait: Infinity }, () => {})),

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use leasehold_client::testing::Cluster;
 use leasehold_client::{
-    AcquireBuilder, Client, ClientConfig, Error, FencedStore, Grant, LeaseGuard, LeaseSet, Shard,
-    StoreClient,
+    AcquireBuilder, Client, ClientConfig, Error, FencedStore, Grant, LeaseGuard, LeaseSet,
+    Mutation, Shard, StoreClient,
 };
 use leasehold_clock::{Clock, MachineClock, Reading};
 use parking_lot::Mutex;
@@ -31,7 +31,7 @@ impl Clock for SuspendedClock {
 struct Claim {
     cancel: Notify,
     guard: OnceLock<LeaseGuard>,
-    set: OnceLock<LeaseSet>,
+    set: Mutex<Option<LeaseSet>>,
     /// The handles for the lease's grant, by number.
     handles: Mutex<HashMap<u32, FencedStore>>,
 }
@@ -55,8 +55,18 @@ impl Driver {
             "acquire_all" => {
                 let names = request["resources"].as_array().into_iter().flatten().map(text);
                 let set = with_options(self.client.acquire_all(names), request).await?;
-                let tokens = claim.set.get_or_init(|| set).iter().map(|it| it.token().to_string());
-                return Ok(json!({"tokens": Vec::from_iter(tokens)}));
+                let tokens = Vec::from_iter(set.iter().map(|it| it.token().to_string()));
+                *claim.set.lock() = Some(set);
+                return Ok(json!({"tokens": tokens}));
+            }
+            "release_all" => {
+                let set = claim.set.lock().take();
+                set.expect("`of` names a set").release().await?;
+            }
+            "get" => drop(self.client.get(text(&request["resource"])).await?),
+            "store" => {
+                let store = self.store.as_ref().expect("LEASEHOLD_STORE is set");
+                return Ok(json!({"size": use_store(&store.fenced(guard()), request).await?}));
             }
             "list" => {
                 let listed = self.client.list(text(&request["prefix"])).await?.resources;
@@ -201,6 +211,20 @@ impl Driver {
     fn remaining(&self, guard: &LeaseGuard) -> u128 {
         guard.bound().remaining(&self.clock.read()).as_millis()
     }
+}
+
+async fn use_store(data: &FencedStore, request: &Value) -> Result<usize, Error> {
+    let (key, keys) = (text(&request["keys"][0]), request["keys"].as_array().into_iter().flatten());
+    let value = || vec![b'x'; number(&request["size"]) as usize];
+    let mutations = match text(&request["call"]) {
+        "get" => return Ok(data.get(key).await?.map_or(0, |entry| entry.value.len())),
+        "list" => return Ok(data.list(key).await?.len()),
+        "once" => return Ok(data.once(key, async { Ok::<_, Error>(1) }).await?.unwrap_or(0)),
+        "put" => keys.map(|key| Mutation::put(text(key), value())).collect(),
+        "append" => keys.map(|key| Mutation::append(text(key), value())).collect(),
+        _ => keys.map(|key| Mutation::delete(text(key))).collect(),
+    };
+    data.write(mutations).await.map(|_| 0)
 }
 
 async fn use_kit(request: &Value) -> Value {

@@ -3,6 +3,7 @@ package main
 
 import (
 	"bufio"
+	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
@@ -19,13 +20,13 @@ import (
 )
 
 type request struct {
-	ID, Of, Slots               int
+	ID, Of, Slots, Size         int
 	Op, Resource, Note, Prefix  string
 	Worker, Work, Call          string
 	Mutation, Key, Value        string
 	Handle                      int
 	AtMost                      int `json:"at_most"`
-	Resources                   []string
+	Resources, Keys             []string
 	Shared                      bool
 	TTL, Wait, Notice, Duration time.Duration // in milliseconds
 	LockDelay                   time.Duration `json:"lock_delay"`
@@ -39,6 +40,7 @@ type object = map[string]any
 var (
 	client  *leasehold.Client
 	leases  sync.Map // *leasehold.Lease by the id of its acquire
+	sets    sync.Map // *leasehold.LeaseSet by the id of its acquire_all
 	handles sync.Map // *leasehold.FencedStore by the id of its acquire and its number
 	writing sync.Mutex
 )
@@ -84,6 +86,14 @@ func main() {
 			go runShards(ctx, r)
 		case "acquire_all":
 			go acquireAll(r)
+		case "release_all":
+			set, _ := sets.LoadAndDelete(r.Of)
+			go func() { answer(r, object{}, set.(*leasehold.LeaseSet).Release(context.Background())) }()
+		case "get":
+			go func() {
+				_, err := client.Get(context.Background(), r.Resource)
+				answer(r, object{}, err)
+			}()
 		case "list":
 			go list(r)
 		case "cancel":
@@ -158,6 +168,7 @@ func acquireAll(r request) {
 		answer(r, nil, err)
 		return
 	}
+	sets.Store(r.ID, set)
 	var tokens []string
 	for _, lease := range set.Leases() {
 		tokens = append(tokens, strconv.FormatUint(lease.Token(), 10))
@@ -228,6 +239,9 @@ func useLease(r request) {
 	case "increment":
 		value, err := increment(ctx, lease)
 		answer(r, object{"value": value}, err)
+	case "store":
+		size, err := useStore(ctx, sharedStore().Fenced(lease), r)
+		answer(r, object{"size": size}, err)
 	case "write":
 		answer(r, object{}, writeUnderGrant(ctx, lease, r))
 	case "release":
@@ -261,12 +275,38 @@ func writeUnderGrant(ctx context.Context, lease *leasehold.Lease, r request) err
 		return err
 	}
 	data, _ := handles.LoadOrStore([2]int{r.Of, r.Handle}, fresh)
-	mutations := map[string]leasehold.Mutation{
-		"put": leasehold.Put(r.Key, []byte(r.Value)), "append": leasehold.Append(r.Key, []byte(r.Value)),
-		"delete": leasehold.Delete(r.Key),
-	}
-	_, err = data.(*leasehold.FencedStore).Write(ctx, mutations[r.Mutation])
+	_, err = data.(*leasehold.FencedStore).Write(ctx, mutation(r.Mutation, r.Key, []byte(r.Value)))
 	return err
+}
+
+func mutation(kind, key string, value []byte) leasehold.Mutation {
+	switch kind {
+	case "put":
+		return leasehold.Put(key, value)
+	case "append":
+		return leasehold.Append(key, value)
+	}
+	return leasehold.Delete(key)
+}
+
+func useStore(ctx context.Context, data *leasehold.FencedStore, r request) (size int, err error) {
+	switch r.Call {
+	case "get":
+		entry, err := data.Get(ctx, r.Keys[0])
+		return len(entry.Value), err
+	case "list":
+		entries, err := data.List(ctx, r.Keys[0])
+		return len(entries), err
+	case "once":
+		_, err = data.Once(ctx, r.Keys[0], func(context.Context) error { size++; return nil })
+		return size, err
+	}
+	var mutations []leasehold.Mutation
+	for _, key := range r.Keys {
+		mutations = append(mutations, mutation(r.Call, key, bytes.Repeat([]byte("x"), r.Size)))
+	}
+	_, err = data.Write(ctx, mutations...)
+	return 0, err
 }
 
 func observe(r request) {

@@ -17,6 +17,7 @@ from protocol import (
     describe_stats,
     log_to_stderr,
     mutation,
+    mutations,
     options,
     send,
     send_leader,
@@ -35,6 +36,19 @@ async def increment(lease: AsyncLease) -> int:
     value = int(await data.get("counter") or 0) + 1
     await data.put("counter", str(value))
     return value
+
+
+async def use_store(data: AsyncFencedStore, request: Message) -> int:
+    key = request["keys"][0]
+    match request["call"]:
+        case "get":
+            return len(await data.get(key) or b"")
+        case "list":
+            return len(await data.list(key))
+        case "once":
+            return int(await data.once(key, partial(asyncio.sleep, 0)))
+    await data.write(*mutations(request))
+    return 0
 
 
 async def work(request: Message, shard: AsyncShard) -> None:
@@ -96,6 +110,12 @@ async def main() -> None:
                 case "acquire_all":
                     sets[of] = await client.acquire_all(**options(request))
                     answer["tokens"] = [str(lease.token) for lease in sets[of].values()]
+                case "release_all":
+                    await sets.pop(of).release()
+                case "get":
+                    await client.get(request["resource"])
+                case "store":
+                    answer["size"] = await use_store(open_store().fenced(leases[of]), request)
                 case "list":
                     answer["resources"] = [status.resource for status in await client.list(request["prefix"])]
                 case "should_stop":

@@ -21,6 +21,7 @@ from protocol import (
     describe_stats,
     log_to_stderr,
     mutation,
+    mutations,
     options,
     send,
     send_leader,
@@ -39,6 +40,19 @@ def increment(lease: Lease) -> int:
     value = int(data.get("counter") or 0) + 1
     data.put("counter", str(value))
     return value
+
+
+def use_store(data: FencedStore, request: Message) -> int:
+    key = request["keys"][0]
+    match request["call"]:
+        case "get":
+            return len(data.get(key) or b"")
+        case "list":
+            return len(data.list(key))
+        case "once":
+            return int(data.once(key, lambda: None))
+    data.write(*mutations(request))
+    return 0
 
 
 def work(request: Message, shard: Shard) -> None:
@@ -95,6 +109,12 @@ def main() -> None:
                 case "acquire_all":
                     sets[of] = client.acquire_all(**options(request))
                     answer["tokens"] = [str(lease.token) for lease in sets[of].values()]
+                case "release_all":
+                    sets.pop(of).release()
+                case "get":
+                    client.get(request["resource"])
+                case "store":
+                    answer["size"] = use_store(open_store().fenced(leases[of]), request)
                 case "list":
                     answer["resources"] = [status.resource for status in client.list(request["prefix"])]
                 case "should_stop":

@@ -46,6 +46,10 @@ def mutation(request: Message) -> Mutation:
     return (Mutation.put if request["mutation"] == "put" else Mutation.append)(request["key"], request["value"])
 
 
+def mutations(request: Message) -> list[Mutation]:
+    return [mutation({"mutation": request["call"], "key": key, "value": b"x" * request["size"]}) for key in request["keys"]]
+
+
 @contextmanager
 def working(request: Message, shard: Shard | AsyncShard) -> Iterator[Callable[..., None]]:
     """Reports the start and the end of the block. Yields a function that sends other events of the shard."""

@@ -35,6 +35,7 @@ final class Driver {
   private final Leasehold client = new Leasehold(config());
   private final Store store = System.getenv("LEASEHOLD_STORE") == null ? null : new Store(config());
   private final Map<Integer, Lease> leases = new ConcurrentHashMap<>();
+  private final Map<Integer, LeaseSet> sets = new ConcurrentHashMap<>();
   private final Map<String, FencedStore> handles = new ConcurrentHashMap<>();
   private final Map<Integer, Interrupter> acquires = new ConcurrentHashMap<>();
   private final ExecutorService threads = Executors.newCachedThreadPool();
@@ -99,7 +100,11 @@ final class Driver {
         LeaseRequest all = client.request(names.map(name -> name.getAsString()).toList());
         var set = withOptions(all, request).acquireAll();
         response.add("tokens", array(set.leases(), it -> Long.toString(it.token())));
+        sets.put(id, set);
       }
+      case "release_all" -> sets.remove((int) request.number("of")).release();
+      case "get" -> client.get(request.text("resource"));
+      case "store" -> response.addProperty("size", useStore(store.fenced(lease), request));
       case "nest" -> {
         Duration ttl = Duration.ofMillis(request.number("ttl"));
         LeaseRequest outer = client.request(request.text("resource")).ttl(ttl);
@@ -159,6 +164,29 @@ final class Driver {
       case "close" -> client.close();
       default -> throw new AssertionError("unknown op in " + request);
     }
+  }
+
+  private static int useStore(FencedStore data, Json request) {
+    var keys = request.fields().getAsJsonArray("keys").asList();
+    String first = keys.get(0).getAsString();
+    byte[] value = "x".repeat((int) request.number("size")).getBytes(UTF_8);
+    Function<String, Mutation> mutation =
+        key ->
+            switch (request.text("call")) {
+              case "put" -> Mutation.put(key, value);
+              case "append" -> Mutation.append(key, value);
+              default -> Mutation.delete(key);
+            };
+    return switch (request.text("call")) {
+      case "get" -> data.get(first).map(entry -> entry.value().length).orElse(0);
+      case "list" -> data.list(first).size();
+      case "once" -> data.once(first, () -> {}) ? 1 : 0;
+      default -> {
+        data.write(
+            keys.stream().map(it -> mutation.apply(it.getAsString())).toArray(Mutation[]::new));
+        yield 0;
+      }
+    };
   }
 
   private void useKit(String call, String resource, JsonObject response) {
