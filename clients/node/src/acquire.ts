@@ -9,6 +9,7 @@ import { HeldError, LeaseholdError, outcomeUnknown } from "./errors.js";
 import { type AcquireOptions, TTL_DEFAULT } from "./options.js";
 import { Refusal } from "./refusal.js";
 import type { Renewer } from "./renewer.js";
+import { INTERVAL_MAX } from "./survey.js";
 import { quoteName } from "./text.js";
 import type { Outcome } from "./transport.js";
 import { encodeDuration, isFault, type RenewResponse, renewalFailure, SWITCHED, toError } from "./wire.js";
@@ -51,7 +52,8 @@ export class Acquisition {
           const stopWatching = this.#warnAboutOwnLease(resource);
           claims.push(await this.#acquire(resource, group).finally(stopWatching));
         }
-        await this.#context.cluster.survey.prepareRenewals(this.#deadline);
+        const connecting = this.#renewer.connect();
+        if (connecting) await this.#deadline.wait(connecting);
         this.#deadline.throwIfAborted();
         const time = now();
         isUsable = claims.every((claim) => claim.isUndisturbed(time));
@@ -79,13 +81,21 @@ export class Acquisition {
     await Promise.all(claims.map((claim) => claim.cancellation?.wait(deadline)));
   }
 
+  /** Waits until the endpoints agree on their cluster. */
+  async #prepareClaims(): Promise<void> {
+    const { identity, survey } = this.#context.cluster;
+    const failure = await identity.ready(this.#deadline, { isClaim: true, waits: !!this.#options.wait });
+    this.#deadline.throwIfAborted();
+    if (failure) throw toError(failure);
+    survey.start(INTERVAL_MAX);
+    void this.#renewer.connect(); // The handshake overlaps the Acquire.
+  }
+
   /** Claims the resource until it is granted, or refused because of a claim that is in use. */
   async #acquire(resource: string, group: Group): Promise<Claim> {
-    const [deadline, { cluster }] = [this.#deadline, this.#context];
+    const deadline = this.#deadline;
     while (true) {
-      const failure = await cluster.identity.ready(deadline, { isClaim: true, waits: !!this.#options.wait });
-      deadline.throwIfAborted();
-      if (failure) throw toError(failure);
+      await this.#prepareClaims();
       const waitsLonger = this.#waitLeft > WAIT_MAX;
       try {
         return await this.#claim(resource, group);

@@ -147,8 +147,8 @@ export class Call<T> {
       path,
       message: () => message(this.clusterId),
       clusterId: service === NODES ? this.clusterId : undefined,
-      lane: pollLimit ? "wait" : "call",
-      isPaced: !!pollLimit && !this.#isWaiting,
+      lane: "call",
+      admission: pollLimit ? (this.#isWaiting ? undefined : "paced") : "limited",
       isBackground: !deadline.keepsAlive,
     } as const;
     this.#limit = pollLimit?.() ?? Math.min(settings.timeout, ATTEMPT_MAX);
@@ -247,7 +247,7 @@ export class Call<T> {
       // A short last attempt is no sign of a silent endpoint.
       if (!isOver || !this.#faults.has(latest.endpoint)) {
         this.#record(latest.endpoint, silence(latest.endpoint, waited || this.#hedge));
-        this.#cluster.transport.discardIdle("call", "wait");
+        this.#cluster.transport.discardIdle("call");
       }
       this.#hedge *= 2;
       this.#isWaiting = false;

@@ -30,7 +30,7 @@ export class Cluster {
     readonly settings: Settings,
     readonly service: Service,
   ) {
-    this.transport = new Transport(settings);
+    this.transport = new Transport(settings, (nodeId) => this.survey.followHint(nodeId));
     const { setting: key, variable } = service;
     const allowed = `an array of 1 to 64 "host:port", or ${variable}`;
     if (!Array.isArray(settings[key])) throw badField(key, `of type ${typeof settings[key]}`, allowed);
@@ -47,6 +47,7 @@ export class Cluster {
   /** Returns the endpoint for a first attempt, or for the retry after a failure at `previous`. */
   after(previous?: Endpoint): Endpoint {
     if (!previous) return this.endpoints.find((it) => it === this.preferred) ?? this.endpoints[0];
+    previous.nodeId = undefined; // No leader hint may lead back to it.
     this.lookUp(previous.name); // The server may have moved.
     return this.endpoints[(this.endpoints.indexOf(previous) + 1) % this.endpoints.length];
   }

@@ -19,7 +19,10 @@ const LOOKUP_PATIENCE = 250;
 export class Endpoint {
   /** For messages. */
   readonly address: string;
+  readonly limiter = new Limiter(CALLS_MAX);
   readonly pacer = new Limiter(CALLS_MAX);
+  /** The id of its node, if it has answered the last survey quickly, and no call has failed there since. */
+  nodeId?: string;
   /** When the last definite response arrived, by the monotonic clock. */
   answeredAt = Number.NEGATIVE_INFINITY;
 

@@ -56,12 +56,16 @@ async function* follow(context: Context, resource: string, signal?: AbortSignal)
     };
     const { endpoint, response } = await context.read<GetResponse>("Get", { resource }, options);
     const { lease } = response.state ?? {};
+    const { id: clusterId, switched } = context.cluster.identity;
+    const { timeLeft } = deadline;
+    yield lease && isOnlyHolder(lease.kind) ? lease : undefined;
+    deadline.throwIfAborted();
+    deadline = deadline.restarted(timeLeft); // The time that the application takes is no outage.
     const request = { prefix: resource, exact: true, afterRevision: response.revision ?? "0" };
-    const messages = watch(context, endpoint, request, deadline);
+    const messages = watch(context, { endpoint, clusterId, switched }, request, deadline);
     let next = await messages.next();
     if (!next.done) {
       try {
-        yield lease && isOnlyHolder(lease.kind) ? lease : undefined;
         for (; !next.done; next = await messages.next()) {
           // This skips the events of waiting claims, and the kinds that this client does not know.
           for (const event of next.value.filter((it) => it.token && isOnlyHolder(it.leaseKind))) {
@@ -82,16 +86,18 @@ async function* follow(context: Context, resource: string, signal?: AbortSignal)
   }
 }
 
+/** The node that has answered a read, and its cluster at that time. A revision means nothing in another cluster. */
+type Source = { endpoint: Endpoint; clusterId: string; switched: AbortSignal };
+
 /** Yields the events of each message, and returns why the watch has ended. Only the signals of the deadline apply. */
-async function* watch(context: Context, endpoint: Endpoint, message: object, deadline: Deadline) {
-  const { transport, identity } = context.cluster;
-  const request = {
-    path: `${LEASE_SERVICE}Watch`,
-    lane: "wait",
-    clusterId: identity.id,
-    message: () => message,
-  } as const;
-  const { switched } = identity;
+async function* watch(
+  context: Context,
+  { endpoint, clusterId, switched }: Source,
+  message: object,
+  deadline: Deadline,
+) {
+  const { transport } = context.cluster;
+  const request = { path: `${LEASE_SERVICE}Watch`, lane: "watch", clusterId, message: () => message } as const;
   let limit = context.settings.timeout / 3;
   const attempt = transport.stream(endpoint, request, limit);
   const outcome = await attempt.outcome.finally(deadline.onAbort(attempt.abort, switched));

@@ -3,6 +3,7 @@ import { ATTEMPT_MAX, backoff, HEDGE_MAX } from "./call.js";
 import type { Claim } from "./claim.js";
 import { after, now, TICK } from "./clock.js";
 import type { Context } from "./context.js";
+import { backgroundDeadline } from "./deadline.js";
 import type { Endpoint } from "./endpoint.js";
 import { silence } from "./transport.js";
 import { encodeDuration, LEASE_SERVICE, type RenewResponse, renewalFailure } from "./wire.js";
@@ -44,6 +45,7 @@ export class Renewer {
   #onLastLease = () => {};
   #visitAt = Number.POSITIVE_INFINITY;
   #cancelTimer = () => {};
+  #connecting?: Promise<void>;
 
   constructor(context: Context) {
     this.#context = context;
@@ -64,6 +66,29 @@ export class Renewer {
       this.#onLastLease = resolve;
       if (this.schedules.size === 0) resolve();
     });
+  }
+
+  /**
+   * Opens the connection for renewals, if there is none. The work should wait for the returned promise, because a node
+   * closes a connection whose handshake is slow, as it is between long synchronous steps.
+   */
+  connect(): Promise<void> | undefined {
+    const { cluster, settings } = this.#context;
+    const isConnected = (endpoint: Endpoint) => cluster.transport.isConnected("renewal", endpoint);
+    const endpoint = cluster.after();
+    if (isConnected(endpoint)) return this.#connecting;
+    const hasFallback = cluster.endpoints.some(isConnected);
+    inBackground(() => {
+      const sent = new Promise<void>((onSent) => {
+        const request = { ...cluster.service.status, lane: "renewal", isBackground: true, onSent } as const;
+        void cluster.transport.post(endpoint, request, settings.timeout).outcome.then(() => onSent());
+      });
+      if (hasFallback) return;
+      this.#connecting = backgroundDeadline(TICK)
+        .wait(sent)
+        .then(() => (this.#connecting = undefined));
+    });
+    return this.#connecting;
   }
 
   add(claim: Claim): void {

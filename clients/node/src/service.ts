@@ -1,7 +1,5 @@
 // The differences between the nodes of a cluster and the stores of a database.
 
-import type { Lane } from "./transport.js";
-
 export const STORE_SERVICE = "/leasehold.store.v1.StoreService/";
 
 export interface Service {
@@ -14,7 +12,7 @@ export interface Service {
   setting: "endpoints" | "stores";
   variable: string;
   /** The request for the id of a server's group. */
-  status: { path: string; lane: Lane; message(): object };
+  status: { path: string; message(): object };
 }
 
 export const NODES: Service = {
@@ -23,8 +21,7 @@ export const NODES: Service = {
   advice: "check that all endpoints belong to one cluster",
   setting: "endpoints",
   variable: "LEASEHOLD_ENDPOINTS",
-  // In this lane, the request also opens the connections for renewals.
-  status: { path: "/leasehold.lease.v1.ClusterService/Status", lane: "renewal", message: () => ({}) },
+  status: { path: "/leasehold.lease.v1.ClusterService/Status", message: () => ({}) },
 };
 
 export const STORES: Service = {
@@ -33,5 +30,5 @@ export const STORES: Service = {
   advice: "different databases do not fence each other, so list only stores of one database",
   setting: "stores",
   variable: "LEASEHOLD_STORE",
-  status: { path: `${STORE_SERVICE}Status`, lane: "call", message: () => ({ onlyDatabaseId: true }) },
+  status: { path: `${STORE_SERVICE}Status`, message: () => ({ onlyDatabaseId: true }) },
 };

@@ -10,11 +10,13 @@ import type { Outcome } from "./transport.js";
 import { CLOSED, type Failure, notApplied } from "./wire.js";
 
 const INTERVAL_MIN = 500;
-const INTERVAL_MAX = 60_000;
+export const INTERVAL_MAX = 60_000;
+/** How often a leader hint can make the client ask an endpoint that has failed. */
+const HINT_INTERVAL = 5000;
 /** After this time without a response, an endpoint counts as silent, and can be asked again. */
 export const SILENCE = 1000;
 
-type Status = { clusterId?: string; databaseId?: string; role?: string; members?: object[] };
+type Status = { clusterId?: string; databaseId?: string; nodeId?: string; role?: string; members?: object[] };
 
 /** The latest knowledge about an endpoint, or about a name without addresses. */
 export interface Report {
@@ -54,7 +56,6 @@ export class Survey {
   readonly #listeners = new Set<() => void>();
   #startedAt = Number.NEGATIVE_INFINITY;
   #isStopped = false;
-  #connecting?: Promise<void>;
 
   constructor(cluster: Cluster) {
     this.#cluster = cluster;
@@ -101,7 +102,10 @@ export class Survey {
     const [sentAt, { service, settings, transport }] = [monotonic(), this.#cluster];
     if ([...this.#open].some((it) => it.endpoint === endpoint && sentAt - it.sentAt < SILENCE)) return;
     inBackground(() => {
-      const attempt = transport.post<Status>(endpoint, { ...service.status, isBackground: true }, settings.timeout);
+      // The first call reuses the connection of the first request. A later request must not take it away.
+      const lane = this.#reportOf(endpoint).id ? "renewal" : "call";
+      const status = { ...service.status, lane, isBackground: true } as const;
+      const attempt = transport.post<Status>(endpoint, status, settings.timeout);
       const request = { endpoint, sentAt, abort: attempt.abort };
       this.#open.add(request);
       this.#reportOf(endpoint).openSince ??= sentAt;
@@ -111,6 +115,21 @@ export class Survey {
         if (outcome.failure !== CLOSED) this.#record(outcome, sentAt);
       });
     });
+  }
+
+  /**
+   * Prefers the leader that a follower has named. An endpoint that has failed must first answer the survey again, because
+   * a leader that only this client cannot reach would delay each call.
+   */
+  followHint(leaderId: string): void {
+    const { endpoints } = this.#cluster;
+    const leader = endpoints.find((it) => it.nodeId === leaderId);
+    if (leader) this.#cluster.preferred = leader;
+    if (leader || this.#isStopped) return;
+    for (const endpoint of endpoints) {
+      const { askedAt, openSince } = this.#reportOf(endpoint);
+      if (!endpoint.nodeId && !openSince && monotonic() - askedAt >= HINT_INTERVAL) this.ask(endpoint);
+    }
   }
 
   /** Records that the endpoint has refused the client's id. */
@@ -140,21 +159,6 @@ export class Survey {
     this.#listeners.delete(listener);
   }
 
-  /**
-   * Looks for the leader once a minute, and opens the connections for renewals before the work starts. A node closes a
-   * connection whose handshake is slow, as it is between long synchronous steps. So this waits briefly for them.
-   */
-  async prepareRenewals(deadline: Deadline): Promise<void> {
-    const isConnected = this.#cluster.transport.isConnected("renewal", this.#cluster.after());
-    this.start(isConnected ? INTERVAL_MAX : 0);
-    if (!isConnected) this.#connecting = this.#complete(deadline.atMost(TICK));
-    await this.#connecting;
-  }
-
-  async #complete(deadline: Deadline): Promise<void> {
-    while (!this.isComplete && !deadline.isOver) await this.changed(deadline);
-  }
-
   #reportOf(endpoint: Endpoint): Report {
     const { address } = endpoint;
     const report = this.#reports.get(endpoint) ?? unanswered(address, `no response from ${address}`);
@@ -164,13 +168,14 @@ export class Survey {
 
   #record(outcome: Outcome<Status>, askedAt: number): void {
     const [cluster, { endpoint }, took] = [this.#cluster, outcome, monotonic() - askedAt];
-    const { clusterId, databaseId = "0", role, members } = outcome.failure ? ({} as Status) : outcome.response;
+    const { clusterId, databaseId = "0", nodeId, role, members } = outcome.failure ? ({} as Status) : outcome.response;
     const [report, failure] = [this.#reportOf(endpoint), this.#failureOf(outcome)];
     const id = failure ? undefined : cluster.service === STORES ? databaseId : clusterId;
     if (askedAt >= report.askedAt || (report.isForeign && id && id !== cluster.identity.id)) {
       const isSilent = !!failure && took >= SILENCE;
       if (report.id === cluster.identity.id) report.sharedId = report.id;
       Object.assign(report, { id, failure, members: members?.length, isSilent, isForeign: false, askedAt });
+      endpoint.nodeId = id && took < SILENCE ? nodeId : undefined;
     }
     if (id) this.firstIdAt ??= monotonic() + Math.min(took, cluster.settings.timeout / 4);
     if (id && id === (cluster.identity.id || id)) {

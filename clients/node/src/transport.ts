@@ -13,12 +13,14 @@ import { CLOSED, decodeFailure, type Failure, notApplied, unknown } from "./wire
 
 /** How long a paced request counts for the limit of its endpoint, unless it is answered earlier. */
 const PACE = 50;
+/** The idle connections of a lane to one endpoint: enough for the limited and the paced requests. */
+const IDLE_MAX = 2 * CALLS_MAX;
 /** How long the client uses its previous TLS files after the new ones have failed. */
 const FALLBACK = 10_000;
 const CERTIFICATE_HINT = "; check that the servers trust the certificate in LEASEHOLD_CERT, and that it is not expired";
 
-/** A class of traffic with its own connections. Only ordinary calls are limited. */
-export type Lane = "call" | "wait" | "renewal";
+/** A class of traffic with its own connections, so that renewals and watches take none from the other calls. */
+export type Lane = "call" | "renewal" | "watch";
 
 /** `sent` is the lease clock's reading before the request of this response was sent. */
 export type Answer<T> = { endpoint: Endpoint; sent: number; response: T; failure?: undefined };
@@ -42,8 +44,13 @@ export interface Request {
   clusterId?: string;
   /** Whether the request lets the process exit. */
   isBackground?: boolean;
-  /** For the first polls of a waiter, because thousands of handshakes at once would block the event loop. */
-  isPaced?: boolean;
+  /**
+   * How the request waits for its turn at the endpoint. An ordinary call is `limited` until its response. The first polls
+   * of a waiter are `paced`, because thousands of handshakes at once would block the event loop. Default: it never waits.
+   */
+  admission?: "limited" | "paced";
+  /** Called when the connection is open, and the request has left the process. */
+  onSent?(): void;
 }
 
 /** The connection pools for one version of the TLS files. */
@@ -59,6 +66,7 @@ export class Transport {
   readonly credentials: Credentials;
 
   readonly #settings: Settings;
+  readonly #onLeaderHint: (nodeId: string) => void;
   /** Each function aborts an attempt. */
   readonly #open = new Set<() => void>();
   readonly #inBackground = new WeakSet<() => void>();
@@ -68,8 +76,10 @@ export class Transport {
   #proven?: Pools;
   #fallBackUntil = 0;
 
-  constructor(settings: Settings) {
+  /** @param onLeaderHint gets the leader that a follower names in its response */
+  constructor(settings: Settings, onLeaderHint: (nodeId: string) => void) {
     this.#settings = settings;
+    this.#onLeaderHint = onLeaderHint;
     this.credentials = new Credentials(settings);
   }
 
@@ -92,12 +102,13 @@ export class Transport {
   /** Returns whether this lane has a connection to the endpoint. */
   isConnected(lane: Lane, { ip, name: { port } }: Endpoint): boolean {
     const { sockets, freeSockets } = this.#pools()[lane];
-    return Object.keys({ ...sockets, ...freeSockets }).some((name) => name.startsWith(`${ip}:${port}:`));
+    const isToEndpoint = (name: string) => name.startsWith(`${ip}:${port}:`);
+    return Object.keys(freeSockets).some(isToEndpoint) || Object.keys(sockets).some(isToEndpoint);
   }
 
   /** Closes idle connections after a timeout, because a NAT or a load balancer may have lost them all. */
-  discardIdle(...lanes: Lane[]): void {
-    for (const lane of lanes) closeIdle(this.#pools()[lane]);
+  discardIdle(lane: Lane): void {
+    closeIdle(this.#pools()[lane]);
   }
 
   /** Aborts the background requests. From now on, each connection is closed as soon as it is idle. */
@@ -109,7 +120,7 @@ export class Transport {
 
   #start<T>(
     endpoint: Endpoint,
-    { path, lane, clusterId, isBackground, isPaced }: Request,
+    { path, lane, clusterId, isBackground, admission, onSent }: Request,
     headers: http.OutgoingHttpHeaders,
     body: () => string | Buffer,
     timeout: number,
@@ -149,9 +160,11 @@ export class Transport {
             attempt.startedAt = monotonic();
             if (isBackground) socket.unref();
           });
-          current.end(body());
+          current.end(body(), onSent);
         });
         this.#prove(pools);
+        const leaderId = response.headers["leasehold-leader-id"];
+        if (leaderId) this.#onLeaderHint(`${leaderId}`);
         outcome =
           response.statusCode === 200
             ? { endpoint, sent, response: await read(response) }
@@ -167,7 +180,8 @@ export class Transport {
     this.#open.add(abort);
     if (isBackground) this.#inBackground.add(abort);
     const run = () => send().then(settle, (error) => giveUp(unknown("fault", `${endpoint.address}: ${error}`)));
-    if (isPaced) endpoint.pacer.submit(async () => this.#open.has(abort) && within(PACE, run()));
+    if (admission === "paced") endpoint.pacer.submit(async () => this.#open.has(abort) && within(PACE, run()));
+    else if (admission === "limited") endpoint.limiter.submit(async () => this.#open.has(abort) && run());
     else void run();
     return attempt;
   }
@@ -176,10 +190,10 @@ export class Transport {
     const { tls } = this.credentials;
     if (!this.#latest || this.#latest.tls !== tls) {
       if (this.#latest !== this.#proven) retire(this.#latest);
-      const agent = (maxSockets?: number) =>
-        new (tls ? https : http).Agent({ keepAlive: true, maxSockets, maxFreeSockets: CALLS_MAX, secureContext: tls });
+      const agent = () =>
+        new (tls ? https : http).Agent({ keepAlive: true, maxFreeSockets: IDLE_MAX, secureContext: tls });
       this.#fallBackUntil = 0;
-      this.#latest = { tls, call: agent(CALLS_MAX), wait: agent(), renewal: agent() };
+      this.#latest = { tls, call: agent(), renewal: agent(), watch: agent() };
       if (this.#isClosed) retire(this.#latest);
     }
     return (monotonic() < this.#fallBackUntil && this.#proven) || this.#latest;
@@ -218,7 +232,7 @@ export class Transport {
   }
 }
 
-const agents = (pools?: Pools) => (pools ? [pools.call, pools.wait, pools.renewal] : []);
+const agents = (pools?: Pools) => (pools ? [pools.call, pools.renewal, pools.watch] : []);
 
 function closeIdle(agent: http.Agent): void {
   for (const socket of Object.values(agent.freeSockets).flat()) socket?.destroy();

@@ -101,10 +101,10 @@ describe("leases", { concurrency: 4 }, () => {
   test("the connection for renewals is open before the work starts", async (_, viaProxy) => {
     const [proxy, client] = await viaProxy();
     await client.run("a", { ttl: TTL }, async (lease) => {
-      await client.observe("a").next(); // This takes an idle connection.
+      await until(() => proxy.requests.filter((it) => it.method === "Status").length === 2);
       const { accepted } = proxy;
       await untilRenewed(lease);
-      assert.equal(proxy.accepted, accepted);
+      assert.ok(proxy.requests.find((it) => it.method === "Renew").connection <= accepted);
     });
   });
 
@@ -265,7 +265,7 @@ describe("leases", { concurrency: 4 }, () => {
     );
   });
 
-  test("a break, a signal and close each end an observer and its connection", async (_, viaProxy) => {
+  test("a break, a signal and close each end an observer and its connection", async (cluster, viaProxy) => {
     const [proxy, client] = await viaProxy();
     const stop = new AbortController();
     for (const [end, expected] of [
@@ -275,6 +275,10 @@ describe("leases", { concurrency: 4 }, () => {
     ]) {
       const observer = client.observe("a", { signal: stop.signal.aborted ? undefined : stop.signal });
       assert.deepEqual(await observer.next(), { done: false, value: undefined });
+      const lease = await cluster.client.acquire("a");
+      assert.equal((await observer.next()).value.token, lease.token);
+      await lease.release();
+      await observer.next();
       const { open } = proxy;
       assert.equal(
         await end(observer).then(

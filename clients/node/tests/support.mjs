@@ -82,14 +82,20 @@ export async function untilRenewed(lease) {
 /**
  * A TCP proxy. `edit` gets each response and the number of its connection, from 1. The connection is closed if `edit`
  * returns `null`, or if `drops` returns true for a request. If `refusal` returns an error, the proxy answers with it.
+ * `requests` has the method and the connection of each request.
  */
-async function startProxy(target) {
+export async function startProxy(target) {
   const proxy = { accepted: 0, open: 0, drops: () => false, edit: (response) => response, close: () => server.close() };
+  proxy.requests = [];
+  /** Returns the methods of the requests since the last call, without those of the survey and the renewals. */
+  proxy.takeCalls = () => proxy.requests.splice(0).flatMap(({ method }) => (/Status|Renew/.test(method) ? [] : method));
   const server = createServer((client) => {
     const [number, node] = [++proxy.accepted, connect(Number(target.split(":")[1]), "127.0.0.1")];
     proxy.open++;
     client.on("close", () => proxy.open--);
     client.on("data", (request) => {
+      const method = `${request}`.match(/^POST \S+\/(\w+) /)?.[1];
+      if (method) proxy.requests.push({ method, connection: number });
       const body = JSON.stringify(proxy.refusal?.(`${request}`));
       if (body) client.end(`HTTP/1.1 401 \r\nconnection: close\r\ncontent-length: ${body.length}\r\n\r\n${body}`);
       else if (proxy.drops(`${request}`)) client.destroy();
