@@ -165,7 +165,7 @@ def measuring_suites():
         Suite("cost", "target/release/leasehold-cost check", tools="valgrind strace", binaries="leasehold leasehold-cost"),
         Suite("memory", "pytest tests/system/test_memory.py"),
         Suite("log-burst", None, "tests/faults/log-burst", binaries=""),
-        Suite("benchmarks", None, "benchmarks/comparison/brief", tools="go ip java node postgresql", needs=(WHEEL,)),
+        Suite("benchmarks", None, "benchmarks/comparison/brief", tools="go go-drivers ip java node postgresql protoc", needs=(WHEEL,)),
     ]
 
 

@@ -1,111 +1,130 @@
 #!/usr/bin/env python3
-"""Measures how long one client needs for a pair, which is an acquire and its release, in each library.
+"""Measures each library beside the peers that its users have: with one task, with 64 tasks on 64 locks, and with 64 tasks on one lock.
 
-usage: benchmarks/comparison/clients.py [--rounds N] [--pairs N] [--brief] [--data-dir DIR] [--leasehold COMMAND]
+usage: benchmarks/comparison/clients.py [--interfaces NAME,...] [--rounds N] [--seconds S] [--brief] ...
 
-The libraries take turns, so that a change of the machine's load hits all of them. Each has a program in `pairs`. It
-reads a count from each line of its input, runs that many pairs, and prints their nanoseconds in one line.
+A pair is an acquire, which may wait, and its release. The tasks of a program share one client.
 
-Prints the medians as a Markdown table. Fails if another library of Leasehold needs more than 1.5 times as long as Rust.
-
-Needs: Linux, cargo, Go 1.24 in the PATH, `tests/install java node`, and Debian's redis-server and zookeeper.
+The programs in `pairs` take turns, so that a change of the machine's load hits all of them. Each line of a program's input is a turn:
+`SECONDS PREFIX TASKS LOCKS`. Task n repeats pairs on the lock PREFIX-m, where m is n modulo LOCKS, and starts none after SECONDS. Then
+the program prints the number of pairs, and the seconds that they took. Any error ends the program.
 """
 
 import argparse
-import shutil
+import select
 import statistics
 import subprocess
-import tempfile
-from pathlib import Path
 
-from clusters import Redis, ZooKeeper, durable_directory, leasehold_command, log_progress
-from testkit import ROOT, Cluster, Failure, run, run_script, temporary_directory
+import programs
+from clusters import log_progress, start_cluster
+from programs import HERE, NODE, PYTHON, TARGET, names, positive
+from report import digits, markdown
+from testkit import TIMEOUT, Process, expect, run, run_script, temporary_directory
 
-HERE = Path(__file__).resolve().parent
-PYTHON = ROOT / "target" / "python-client" / "bin" / "python"
-RUST, GO = HERE / "target" / "release" / "leasehold-pairs", HERE / "target" / "go-pairs"
-JAVA = ["java", "-classpath", f"{ROOT}/clients/java/target/classes:/usr/share/java/gson.jar", HERE / "pairs" / "Pairs.java"]
-NODE = [ROOT / "target" / "node" / "bin" / "node", HERE / "pairs" / "pairs.mjs"]
-RATIO_MAX = 1.5
+# Tasks and locks.
+LOADS = {"1 task": (1, 1), "64 tasks, 64 locks": (64, 64), "64 tasks, 1 lock": (64, 1)}
+SCRIPT, PEERS_PYTHON = HERE / "pairs/pairs.py", TARGET / "python/bin/python"
+JARS = [f"/usr/share/java/{name}.jar" for name in ("curator-client", "curator-framework", "curator-recipes", "zookeeper", "guava", "slf4j-nop")]
+JAVA = ["java", "-classpath", ":".join([programs.JAVA_CLASSES, *JARS]), HERE / "pairs/Pairs.java"]
+RUST = [TARGET / "release/leasehold-pairs"]
+LIBRARIES = {
+    "Rust": RUST,
+    "Python": [PYTHON, SCRIPT, "blocking"],
+    "asyncio": [PYTHON, SCRIPT, "asyncio"],
+    "Go": [TARGET / "go-pairs"],
+    "Java": JAVA,
+    "Node": [NODE, HERE / "pairs/pairs.mjs"],
+}
+# Each peer's name, its system, and its command, which also gets the system's address.
+PEERS = {
+    "Rust": [("etcd-client on etcd", "etcd", RUST)],
+    "Python": [
+        ("kazoo on ZooKeeper", "zookeeper", [PEERS_PYTHON, SCRIPT, "kazoo"]),
+        ("redis-py on one Redis", "redis", [PEERS_PYTHON, SCRIPT, "redis"]),
+        ("redis-py on one Redis without fsync", "unsynced", [PEERS_PYTHON, SCRIPT, "redis"]),
+    ],
+    "asyncio": [("aetcd on etcd", "etcd", [PEERS_PYTHON, SCRIPT, "aetcd"])],
+    "Go": [
+        ("clientv3 on etcd", "etcd", [TARGET / "go-peers", "etcd"]),
+        ("go-zookeeper on ZooKeeper", "zookeeper", [TARGET / "go-peers", "zookeeper"]),
+    ],
+    "Java": [("Curator on ZooKeeper", "zookeeper", JAVA)],
+    "Node": [],
+}
+# Seconds for each load. Java and Node need a JIT warm-up, and so do ZooKeeper's servers.
+WARM_UP, JIT_WARM_UP = 0.2, 3
+WITH_JIT = ("Java", "Node", "Curator on ZooKeeper", "kazoo on ZooKeeper", "go-zookeeper on ZooKeeper")
 
 
-def build():
-    for needed in ("go", "redis-server", "/usr/share/java/zookeeper.jar"):
-        if not (shutil.which(needed) or Path(needed).is_file()):
-            raise Failure(f"{needed} is missing: install Go 1.24 or later, and Debian's redis-server and zookeeper")
-    log_progress("building")
-    run("cargo", "build", "--release", "--locked", "-p", "leasehold-pairs", cwd=HERE)
-    run("go", "build", "-o", GO, HERE / "pairs" / "pairs.go", cwd=ROOT / "clients" / "go")
-    for language in "python", "java", "node":
-        run(ROOT / "clients" / language / "test", "build")
-    run(PYTHON, "-m", "pip", "install", "redis==8.2.1", "kazoo==2.11.0")
+class Program(Process):
+    def __init__(self, directory, title, command, environment):
+        self.title = title
+        super().__init__(directory, title.replace(" ", "-"), command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+
+    def turn(self, seconds, load):
+        """Returns the pairs per second."""
+        print(seconds, self.name, *LOADS[load], file=self.stdin, flush=True)
+        answer = self.stdout.readline().split() if select.select([self.stdout], [], [], TIMEOUT)[0] else []
+        expect(len(answer) == 2 and int(answer[0]), f"{self.title} has failed with {load}:{self.last_lines()}")
+        return int(answer[0]) / float(answer[1])
 
 
-def measure(commands, environment, rounds, pairs):
-    """Returns the milliseconds of all pairs of each command. The programs exit when their input is closed."""
-    options = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True, "env": environment}
-    programs = [subprocess.Popen(command, **options) for command in commands]
+def start_programs(options, directory):
+    environment = start_cluster(options, "leasehold", directory).environment()
+    endpoints = {name: start_cluster(options, name, directory).endpoints for name in ("etcd", "zookeeper", "redis")}
+    # The nodes of Redis are independent.
+    endpoints["unsynced"] = endpoints["redis"][1:]
+    run("redis-cli", "-e", "-u", f"redis://{endpoints['unsynced'][0]}", "config", "set", "appendonly", "no")
+    commands = {}
+    for library in options.interfaces:
+        commands |= {library: LIBRARIES[library]} | {name: [*command, endpoints[system][0]] for name, system, command in PEERS[library]}
+    return [Program(directory, title, command, environment) for title, command in commands.items()]
 
-    def turn(program, count):
-        print(count, file=program.stdin, flush=True)
-        times = [int(word) / 1e6 for word in program.stdout.readline().split()]
-        if len(times) != count:
-            raise Failure(f"{program.args} printed {len(times)} times, expected {count}")
-        return times
 
+def measure(options, running):
+    """Returns the rates of all rounds, for each program and load."""
     log_progress("warming up")
-    times = {program: [] for program in programs}
-    for program in programs:
-        # ZooKeeper, Java and Node need thousands of requests as a JIT warm-up.
-        turn(program, 10_000 if "kazoo" in program.args or program.args in (JAVA, NODE) else 200)
-    log_progress("measuring")
-    for number in range(rounds):
-        first = number % len(programs)
-        for program in programs[first:] + programs[:first]:
-            times[program] += turn(program, pairs)
-    for program in programs:
-        program.communicate()
-    return times.values()
+    for program in running:
+        for load in LOADS:
+            program.turn(JIT_WARM_UP if program.title in WITH_JIT and not options.brief else WARM_UP, load)
+    rates = {(program.title, load): [] for program in running for load in LOADS}
+    for number in range(options.rounds):
+        log_progress(f"round {number + 1} of {options.rounds}")
+        for load in LOADS:
+            for program in running:
+                rates[program.title, load].append(program.turn(options.seconds, load))
+    return rates
+
+
+def describe(options, rates):
+    ratio = lambda first, second, load: digits(statistics.median(a / b for a, b in zip(rates[first, load], rates[second, load])), 2)
+    rate = lambda title, load: digits(statistics.median(rates[title, load]), 3)
+    rows = []
+    for library in options.interfaces:
+        rows.append([f"**{library}**", *[rate(library, load) for load in LOADS]])
+        rows += [[peer, *[f"{rate(peer, load)} ({ratio(library, peer, load)})" for load in LOADS]] for peer, _, _ in PEERS[library]]
+    text = f"{markdown(['pairs per second', *LOADS], rows)}\n\nMedians of {options.rounds} rounds of {options.seconds:g} s."
+    if "Python" in options.interfaces:
+        for library in [it for it in options.interfaces if it in ("Java", "Node")]:
+            text += (
+                f"\nWith 64 tasks on 64 locks, {library} needs {ratio('Python', library, '64 tasks, 64 locks')} times Python's time for each pair."
+            )
+    return text
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--rounds", type=int, default=35, help="turns of each library (default: 35)")
-    parser.add_argument("--pairs", type=int, default=100, help="pairs in each turn (default: 100)")
-    parser.add_argument("--data-dir", type=Path, default=Path(tempfile.gettempdir()), help="a directory on a real disk")
-    parser.add_argument("--leasehold", type=Path, help="the command (default: a release build)")
-    parser.add_argument("--brief", action="store_true", help="only check that the script works, with short runs")
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--interfaces", type=names(LIBRARIES), default=list(LIBRARIES), help=f"some of {', '.join(LIBRARIES)}")
+    parser.add_argument("--rounds", type=positive(int), default=5, help="turns of each program with each load (5)")
+    parser.add_argument("--seconds", type=positive(float), default=1, help="of each turn (1)")
+    programs.add_options(parser)
     if parser.parse_args().brief:
-        parser.set_defaults(rounds=1, pairs=10)
-    arguments = parser.parse_args()
-    if min(arguments.rounds, arguments.pairs) < 1:
-        parser.error(f"got {arguments.rounds} rounds of {arguments.pairs} pairs, expected at least 1 of each")
-    data_dir, binary = durable_directory(arguments.data_dir), leasehold_command(arguments.leasehold)
-    build()
-    with temporary_directory(data_dir) as directory:
-        cluster, redis, zookeeper = Cluster(directory, binary), Redis(directory), ZooKeeper(directory)
-        synced, unsynced, _ = redis.endpoints
-        run("redis-cli", "-e", "-u", f"redis://{unsynced}", "config", "set", "appendonly", "no")
-        python, ours = [PYTHON, HERE / "pairs" / "pairs.py"], "Leasehold, 3 nodes"
-        rows = [
-            ("Rust", ours, "yes", [RUST]),
-            ("Python, blocking", ours, "yes", [*python, "blocking"]),
-            ("Python, asyncio", ours, "yes", [*python, "asyncio"]),
-            ("Go", ours, "yes", [GO]),
-            ("Java", ours, "yes", JAVA),
-            ("Node", ours, "yes", NODE),
-            ("kazoo", f"{zookeeper.version()}, 3 nodes", "yes", [*python, "kazoo", *zookeeper.endpoints]),
-            ("redis-py", f"{redis.version()}, 1 node", "yes", [*python, "redis", synced]),
-            ("redis-py", f"{redis.version()}, 1 node", "no", [*python, "redis", unsynced]),
-        ]
-        times = measure([row[-1] for row in rows], cluster.environment(), arguments.rounds, arguments.pairs)
-    medians = [statistics.median(each) for each in times]
-    print("| Library | Server | fsync | Median of a pair | Ratio to Rust |\n|---|---|---|---:|---:|")
-    for (library, server, syncs, _), median in zip(rows, medians):
-        print(f"| {library} | {server} | {syncs} | {median:.2f} ms | {median / medians[0]:.2f} |")
-    slow = [row[0] for row, median in zip(rows, medians) if row[1] == ours and median > RATIO_MAX * medians[0]]
-    if slow and not arguments.brief:
-        raise Failure(f"more than {RATIO_MAX} times as long as Rust: {'; '.join(slow)}")
+        parser.set_defaults(rounds=1, seconds=0.2)
+    options = parser.parse_args()
+    programs.prepare(options, [*programs.FOR_CLIENTS, *options.interfaces])
+    with temporary_directory(options.data_dir) as directory:
+        rates = measure(options, start_programs(options, directory))
+    print(describe(options, rates))
 
 
 if __name__ == "__main__":

@@ -167,11 +167,7 @@ def leasehold_command(given):
 
 
 class Leasehold(testkit.Cluster):
-    name = "leasehold"
-
-    def __init__(self, directory, binary, built=False, with_store=False):
-        super().__init__(directory, binary, with_store=with_store)
-        self.built = built
+    name, title = "leasehold", "Leasehold"
 
     def find_leader(self):
         return self.nodes.index(self.leader())
@@ -199,12 +195,6 @@ class Leasehold(testkit.Cluster):
         wait_for_locks(self, leases, load)
         return load
 
-    def version(self):
-        if not self.built:
-            return output_of(self.binary, "--version")
-        revision = output_of("git", "-C", ROOT, "describe", "--always", "--dirty")
-        return f"{output_of(self.binary, '--version')} ({revision})"
-
 
 def etcd_version(command):
     """The version as a tuple of numbers. It is empty if the command is not etcd."""
@@ -213,7 +203,7 @@ def etcd_version(command):
 
 
 class Etcd(System):
-    name = "etcd"
+    name, title = "etcd", "etcd"
 
     def __init__(self, directory, binary):
         self.binary = binary
@@ -280,12 +270,9 @@ class Etcd(System):
     def log_index(self):
         return int(post(self.endpoints[0], "/v3/maintenance/status", {}, timeout=60)["raftIndex"])
 
-    def version(self):
-        return "etcd {}.{}.{}".format(*etcd_version(self.binary))
-
 
 class ZooKeeper(System):
-    name = "zookeeper"
+    name, title = "zookeeper", "ZooKeeper"
 
     def start(self):
         ports = free_ports(3 * NODES)
@@ -350,11 +337,6 @@ class ZooKeeper(System):
     def log_index(self):
         return int(self.wait_for(lambda: re.search(r"Zxid: (\w+)", exchange_bytes(self.clients[0], b"srvr")), "the zxid")[1], 16)
 
-    def version(self):
-        version_match = re.search(r"version: ([\d.]+)", exchange_bytes(self.clients[0], b"srvr"))
-        java = re.search(r'"([^"]+)"', output_of("java", "-version"))
-        return f"ZooKeeper {version_match.group(1)} on Java {java.group(1)}"
-
 
 class Redis(System):
     name = "redis"
@@ -390,9 +372,6 @@ class Redis(System):
             )
         self.endpoints = [f"127.0.0.1:{port}" for port in ports]
         self.wait_for(lambda: all("PONG" in exchange_bytes(port, b"PING\r\n") for port in ports), "all nodes")
-
-    def version(self):
-        return "Redis " + re.search(r"v=(\S+)", output_of("redis-server", "--version")).group(1)
 
 
 def postgres_programs():
@@ -439,5 +418,12 @@ class Postgres(System):
         self.endpoints = [f"127.0.0.1:{port}"]
         self.wait_for(lambda: attempt(self.programs / "pg_isready", "-h", "127.0.0.1", "-p", port).returncode == 0, "the server")
 
-    def version(self):
-        return re.sub(r".*\(PostgreSQL\) (\S+).*", r"PostgreSQL \1", output_of(self.programs / "postgres", "--version"))
+
+KINDS = {kind.name: kind for kind in (Leasehold, Etcd, ZooKeeper, Redis, Postgres)}
+
+
+def start_cluster(options, name, directory, with_store=False):
+    log_progress(f"starting {name}")
+    if name == "leasehold":
+        return Leasehold(directory, options.binary, with_store=with_store)
+    return Etcd(directory, options.etcd) if name == "etcd" else KINDS[name](directory)

@@ -54,7 +54,7 @@ def measure(start, systems, faults):
     rows = []
     for system in systems:
         with start(system) as cluster:
-            rows.append([cluster.version()])
+            rows.append([cluster.title])
             for name, fault in FAULTS.items():
                 times = [round(failover_ms(cluster, fault)) for _ in range(faults)]
                 log_progress(f"{system}, {name}: {times} ms")

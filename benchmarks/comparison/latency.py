@@ -7,6 +7,7 @@ each fsync to a helper process, and a routing rule sends all TCP on loopback thr
 import collections
 import ctypes
 import fcntl
+import mmap
 import os
 import platform
 import select
@@ -30,22 +31,28 @@ LOAD_WORD, JUMP_IF_EQUAL, RETURN, RET_ALLOW, RET_USER_NOTIF = 0x20, 0x15, 0x06, 
 libc = ctypes.CDLL(None, use_errno=True)
 
 
-def enter():
-    """Moves this process, and its future children, into the slow environment. This cannot be undone."""
+def enter(sync_log=None):
+    """Moves this process, and its future children, into the slow environment. This cannot be undone.
+
+    Returns the packet delay, whose `value` can be changed. Each fsync appends the path of its file to the file `sync_log`.
+    """
     if platform.machine() not in CALLS:
-        raise Failure(f"the slow environment runs on {' and '.join(CALLS)}, not on {platform.machine()}; omit slow from --parts")
+        raise Failure(f"the slow environment runs on {' and '.join(CALLS)}, not on {platform.machine()}")
     tunnel, syncs = create_network(), intercept_fsyncs()
+    packet_delay = ctypes.c_double.from_buffer(mmap.mmap(-1, 8))
+    packet_delay.value = PACKET_DELAY
     if os.fork() == 0:
         try:
             libc.prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
-            delay_events(tunnel, syncs)
+            delay_events(tunnel, syncs, packet_delay, sync_log)
         finally:
             os._exit(1)
+    return packet_delay
 
 
 def checked(result, what):
     if result < 0:
-        raise Failure(f"cannot {what}: {os.strerror(ctypes.get_errno())}; run as root, or omit slow from --parts")
+        raise Failure(f"cannot {what}: {os.strerror(ctypes.get_errno())}; run as root")
     return result
 
 
@@ -88,7 +95,13 @@ def intercept_fsyncs():
     return checked(libc.syscall(seccomp, SET_MODE_FILTER, NEW_LISTENER | WAIT_KILLABLE_RECV, header), "install a seccomp filter")
 
 
-def delay_events(tunnel, syncs):
+def log_fsync(notification, sync_log):
+    thread, descriptor = struct.unpack_from("8xI20xQ", notification)
+    with open(sync_log, "a") as log:
+        print(os.readlink(f"/proc/{thread}/fd/{descriptor}"), file=log)
+
+
+def delay_events(tunnel, syncs, packet_delay, sync_log):
     """The helper. It has real-time priority, because a busy machine would otherwise make the delays longer."""
     os.sched_setscheduler(0, os.SCHED_FIFO, os.sched_param(1))
     packets, calls = collections.deque(), collections.deque()
@@ -98,13 +111,16 @@ def delay_events(tunnel, syncs):
         now = time.monotonic()
         try:
             if syncs in ready:
-                calls.append((now + SYNC_DELAY, fcntl.ioctl(syncs, NOTIF_RECV, bytes(80))[:8]))
+                notification = fcntl.ioctl(syncs, NOTIF_RECV, bytes(80))
+                calls.append((now + SYNC_DELAY, notification[:8]))
+                if sync_log:
+                    log_fsync(notification, sync_log)
             while calls and calls[0][0] <= now:
                 fcntl.ioctl(syncs, NOTIF_SEND, calls.popleft()[1] + struct.pack("qiI", 0, 0, NOTIF_CONTINUE))
             while packets and packets[0][0] <= now:
                 os.write(tunnel, packets.popleft()[1])
             while tunnel in ready:
-                packets.append((now + PACKET_DELAY, os.read(tunnel, 65536)))
-        except (BlockingIOError, FileNotFoundError):
+                packets.append((now + packet_delay.value, os.read(tunnel, 65536)))
+        except (BlockingIOError, FileNotFoundError, ProcessLookupError):
             # The tunnel is empty, or a process has died during its fsync.
             pass

@@ -251,12 +251,11 @@ def measure_size(cluster, leases, clients, ttl):
     os.sync()
     time.sleep(seconds(3))
     cores, entries, written, _ = usage(cluster, 10)
-    memory, token, began = memory_of(cluster.processes), cluster.highest("last_token"), time.monotonic()
+    memory, token, peak = memory_of(cluster.processes), cluster.highest("last_token"), 0
     burst = cluster.spawn("burst", "bench", "pair", *BURST, "--duration", "1h")
     # A node remembers ended request ids for a minute, so its memory grows for that long.
     burst_cores, _, burst_written, space = usage(cluster, 60)
-    rate, peak = (cluster.highest("last_token") - token) / (time.monotonic() - began), 0
-    expect(rate > 0, "the burst has got no grant; check the limits of the cluster")
+    expect(cluster.highest("last_token") > token, "the burst has got no grant; check the limits of the cluster")
     for node in cluster.nodes:
         peak = max(peak, peak_of(node))
         node.stop()
@@ -274,7 +273,6 @@ def measure_size(cluster, leases, clients, ttl):
         "Renewals only: CPU": f"{cores:.2f} cores",
         "Renewals only: log entries": f"{entries:,.0f}/s",
         "Renewals only: disk writes": f"{written:.1f} MiB/s",
-        "Burst: pairs": f"{report.digits(rate, 2)}/s",
         "Burst: CPU": f"{burst_cores:.2f} cores",
         "Burst: disk writes": f"{burst_written:.1f} MiB/s",
         "Burst: disk space": f"{space:,} MiB",
@@ -292,7 +290,7 @@ def sizing():
         log_progress(columns[-1])
     header, *rows = [[name, *[column[name] for column in columns]] for name in columns[0]]
     text = f"{report.markdown(header, rows)}\n\nA new node without clients takes {idle} MiB. {describe_machine(options.data_dir)}"
-    document = report.with_section(SCALE, "sizing", text)
+    document = report.with_sections(SCALE, {"sizing": text})
     if not options.brief:
         SCALE.write_text(document)
     return text.splitlines()

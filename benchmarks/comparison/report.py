@@ -23,6 +23,7 @@ LINES = {
         ("store", 64, "library"),
         ("pair", 256, "session"),
         ("pair", 256, "unary"),
+        ("pair", 256, "http"),
         ("renew", 256, "unary"),
     ],
     "slow": [
@@ -111,9 +112,11 @@ def plot(rows):
     )
 
 
-def with_section(page, name, figures):
-    """The text of the document, with these figures between the markers of a section."""
-    text, found = re.subn(f"(<!-- {name} -->\n).*?(\n<!-- end -->)", lambda it: f"{it[1]}\n{figures}\n{it[2]}", page.read_text(), flags=re.S)
-    if not found:
-        raise Failure(f"{page} lacks the lines <!-- {name} --> and <!-- end -->")
+def with_sections(page, sections):
+    """The text of the document, with the figures of each section between its markers."""
+    text = page.read_text()
+    for name, figures in sections.items():
+        text, found = re.subn(f"(<!-- {name} -->\n).*?(\n<!-- end -->)", lambda it: f"{it[1]}\n{figures}\n{it[2]}", text, flags=re.S)
+        if not found:
+            raise Failure(f"{page} lacks the lines <!-- {name} --> and <!-- end -->")
     return text

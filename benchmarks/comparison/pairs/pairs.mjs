@@ -1,15 +1,20 @@
-// Times acquire-release pairs with the Node library, as `benchmarks/comparison/clients.py` describes.
+// Runs turns of acquire-release pairs with the Node library, as `benchmarks/comparison/clients.py` describes.
 
 import { createInterface } from "node:readline";
 import { Client } from "../../../clients/node/dist/index.js";
 
 const client = new Client();
-for await (const count of createInterface({ input: process.stdin })) {
-  const times = [];
-  while (times.length < Number(count)) {
-    const began = process.hrtime.bigint();
-    await (await client.acquire("pairs/node")).release();
-    times.push(process.hrtime.bigint() - began);
-  }
-  console.log(times.join(" "));
+for await (const line of createInterface({ input: process.stdin })) {
+  const [seconds, prefix, tasks, locks] = line.split(" ");
+  const began = performance.now();
+  const elapsed = () => (performance.now() - began) / 1000;
+  let count = 0;
+  const repeat = async (_, task) => {
+    while (elapsed() < Number(seconds)) {
+      await (await client.acquire(`${prefix}-${task % Number(locks)}`, { wait: Infinity })).release();
+      count++;
+    }
+  };
+  await Promise.all(Array.from({ length: Number(tasks) }, repeat));
+  console.log(count, elapsed());
 }

@@ -1,30 +1,53 @@
-"""Times acquire-release pairs with a Python library, as `benchmarks/comparison/clients.py` describes: `python pairs.py LIBRARY [ADDRESS]`."""
+"""Runs turns of acquire-release pairs with a Python library, as `benchmarks/comparison/clients.py` describes: `python pairs.py LIBRARY [ADDRESS]`."""
 
 import asyncio
+import math
 import sys
-from time import perf_counter_ns
+from concurrent.futures import ThreadPoolExecutor
+from time import perf_counter
 
 
-def time_pairs(lock):
-    for count in sys.stdin:
-        times = []
-        for _ in range(int(count)):
-            began = perf_counter_ns()
+def parse(line):
+    """The seconds of a turn, and the name of each task's lock."""
+    seconds, prefix, tasks, locks = line.split()
+    return float(seconds), [f"{prefix}-{task % int(locks)}" for task in range(int(tasks))]
+
+
+def run_threads(new_lock):
+    """`new_lock` takes a name. It returns a function that gives the context manager of one pair."""
+
+    def repeat(lock):
+        count = 0
+        while perf_counter() < began + seconds:
             with lock():
-                pass
-            times.append(perf_counter_ns() - began)
-        print(*times, flush=True)
+                count += 1
+        return count
+
+    for seconds, names in map(parse, sys.stdin):  # noqa: B007
+        with ThreadPoolExecutor(len(names)) as threads:
+            began = perf_counter()
+            print(sum(threads.map(repeat, map(new_lock, names))), perf_counter() - began, flush=True)
 
 
-async def time_async_pairs(lock):
-    for count in sys.stdin:
-        times = []
-        for _ in range(int(count)):
-            began = perf_counter_ns()
-            async with lock():
-                pass
-            times.append(perf_counter_ns() - began)
-        print(*times, flush=True)
+async def run_tasks(lock):
+    async def repeat(name):
+        count = 0
+        while perf_counter() < began + seconds:
+            async with lock(name):
+                count += 1
+        return count
+
+    while line := await asyncio.to_thread(sys.stdin.readline):
+        (seconds, names), began = parse(line), perf_counter()
+        print(sum(await asyncio.gather(*map(repeat, names))), perf_counter() - began, flush=True)
+
+
+async def run_aetcd(address):
+    from aetcd import Client
+
+    host, port = address.split(":")
+    async with Client(host, int(port)) as client:
+        await run_tasks(lambda name: client.lock(name.encode()))
 
 
 match sys.argv[1:]:
@@ -32,24 +55,30 @@ match sys.argv[1:]:
         from leasehold_client import Client
 
         client = Client()
-        time_pairs(lambda: client.acquire("pairs/blocking"))
+        run_threads(lambda name: lambda: client.acquire(name, wait=math.inf))
     case ["asyncio"]:
         from leasehold_client import AsyncClient
 
         client = AsyncClient()
-        asyncio.run(time_async_pairs(lambda: client.acquire("pairs/asyncio")))
+        asyncio.run(run_tasks(lambda name: client.acquire(name, wait=math.inf)))
+    case ["aetcd", address]:
+        asyncio.run(run_aetcd(address))
     case ["redis", address]:
         from redis import Redis
 
         client = Redis.from_url(f"redis://{address}")
-        time_pairs(lambda: client.lock("pairs", timeout=30))
+        run_threads(lambda name: lambda: client.lock(name, timeout=30))
     case ["kazoo", address]:
         from kazoo.client import KazooClient
 
         client = KazooClient(address)
         client.start(timeout=60)
-        # Reuse one Lock object, because each new object first checks that its path exists.
-        lock = client.Lock("/pairs")
-        time_pairs(lambda: lock)
+
+        # A task reuses its Lock object, because each new object first checks that its path exists.
+        def new_lock(name):
+            lock = client.Lock(f"/{name}")
+            return lambda: lock
+
+        run_threads(new_lock)
     case other:
-        sys.exit(f"got {other}, expected blocking, asyncio, redis ADDRESS or kazoo ADDRESS")
+        sys.exit(f"got {other}, expected blocking, asyncio, or one of aetcd, redis and kazoo with an address")

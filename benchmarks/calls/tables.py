@@ -1,0 +1,76 @@
+"""The results as Markdown tables. A figure that misses its target is bold."""
+
+import dataclasses
+
+from report import digits, markdown
+
+
+@dataclasses.dataclass
+class Result:
+    trips: float
+    fsyncs: int
+    seconds: float  # without delayed packets
+
+    def misses(self, row):
+        """Whether the trips miss their target, and whether the fsyncs do."""
+        return round(self.trips, 1) > row.target, row.fsyncs is not None and self.fsyncs > row.fsyncs
+
+
+@dataclasses.dataclass
+class Comparison:
+    name: str
+    value: float
+    unit: str
+    target: float
+    peer: str = ""
+    peer_value: float | None = None
+
+
+def marked(text, misses):
+    return f"**{text}**" if misses else text
+
+
+def counts(trips, fsyncs):
+    return trips if fsyncs is None else f"{trips} / {fsyncs}"
+
+
+def cell(row, result, with_time):
+    if result is None:
+        return ""
+    many_trips, many_fsyncs = result.misses(row)
+    text = counts(marked(f"{result.trips:.1f}", many_trips), None if row.fsyncs is None else marked(str(result.fsyncs), many_fsyncs))
+    return f"{text}, {digits(result.seconds * 1e3, 2)} ms" if with_time else text
+
+
+def is_missed(row, results):
+    return any(any(its[row.name].misses(row)) for its in results.values() if row.name in its)
+
+
+def trips_table(rows, results, with_time):
+    """`results` has a column for each interface. Rows without a result are left out."""
+    lines = [
+        [row.name, str(row.floor), counts(f"{row.target:g}", row.fsyncs), *[cell(row, its.get(row.name), with_time) for its in results.values()]]
+        for row in rows
+        if any(row.name in its for its in results.values())
+    ]
+    return lines and markdown(["trips / fsyncs", "floor", "target", *results], lines)
+
+
+def comparisons_table(comparisons):
+    def line(it):
+        amount = lambda value: f"{digits(value, 3 if value >= 100 else 2)} {it.unit}"
+        peer = f"{amount(it.peer_value)} for {it.peer}" if it.peer else ""
+        return [it.name, marked(amount(it.value), it.value > it.target), amount(it.target), peer]
+
+    return comparisons and markdown(["", "Leasehold", "target", "peer"], map(line, comparisons))
+
+
+def describe(groups, comparisons, is_complete):
+    """`groups` are pairs of rows and their results. Unless `is_complete`, the text has no times, and only the headlines and the misses."""
+    measured = [(row, results) for rows, results in groups for row in rows if any(row.name in its for its in results.values())]
+    total = len(measured) + len(comparisons)
+    missed = sum(is_missed(*it) for it in measured) + sum(it.value > it.target for it in comparisons)
+    shown = lambda rows, results: [row for row in rows if is_complete or row.is_headline or is_missed(row, results)]
+    parts = [trips_table(shown(rows, results), results, is_complete) for rows, results in groups]
+    parts += [comparisons_table(comparisons), f"{total - missed} of {total} rows meet their targets. A figure that misses its target is bold."]
+    return "\n\n".join(filter(None, parts))
