@@ -6,9 +6,12 @@ use std::ops::Deref;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use leasehold_types::{ClaimState, Fault, FencingToken, Holder, LeaseKind, Note, resource_of_slot};
+use leasehold_types::{
+    ClaimState, Fault, FencingToken, Holder, LeaseKind, Note, Revision, resource_of_slot,
+};
+use tokio::sync::oneshot;
 
-use crate::error::Error;
+use crate::error::{Error, shutdown_error};
 use crate::lease::handles::acquire::AcquireBuilder;
 use crate::lease::handles::client::Client;
 use crate::lease::handles::guard::LeaseGuard;
@@ -60,7 +63,8 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn observe(&self, name: &str) -> Observer {
-        Observer { client: self.clone(), name: name.to_owned(), watch: None, reported: None }
+        let (client, name) = (self.clone(), name.to_owned());
+        Observer { client, name, starting: None, watch: None, reported: None }
     }
 }
 
@@ -162,6 +166,9 @@ pub struct Leader {
 pub struct Observer {
     client: Client,
     name: String,
+    /// The watch after the last read. It starts in the background, so that the result of the read
+    /// need not wait for it.
+    starting: Option<oneshot::Receiver<Result<Watch, Error>>>,
     watch: Option<Watch>,
     /// The last result of [`Self::next`].
     reported: Option<Option<Leader>>,
@@ -215,6 +222,11 @@ impl Observer {
     async fn next_state(&mut self) -> Result<Option<Leader>, Error> {
         let is_slot = resource_of_slot(&self.name).is_some();
         let leads = |kind| is_slot || kind == LeaseKind::Exclusive;
+        if let Some(starting) = &mut self.starting {
+            let started = starting.await;
+            self.starting = None;
+            self.watch = Some(started.map_err(|_| shutdown_error())??);
+        }
         while let Some(watch) = &mut self.watch
             && let Some(event) = watch.next().await
         {
@@ -232,13 +244,29 @@ impl Observer {
             }
         }
         let (status, revision) = self.client.get_with_revision(&self.name).await?;
-        let watch = self.client.start_watch(&self.name, true, Some(revision), OnOutage::End);
-        self.watch = Some(watch.await?);
+        self.starting = Some(self.start_watch(revision));
         Ok(status.lease.and_then(|lease| match lease.state {
             ClaimState::Held { token } if leads(lease.kind) => {
                 Some(Leader { token, holder: lease.holder, note: status.note })
             }
             _ => None,
         }))
+    }
+
+    /// Dropping the receiver ends the attempt.
+    fn start_watch(&self, after: Revision) -> oneshot::Receiver<Result<Watch, Error>> {
+        let (client, name) = (self.client.clone(), self.name.clone());
+        let (mut sender, receiver) = oneshot::channel();
+        self.client.config().runtime.spawn(Box::pin(async move {
+            tokio::select! {
+                biased;
+                () = sender.closed() => {}
+                watch = client.start_watch(&name, true, Some(after), OnOutage::End) => {
+                    // Fails only if the observer was dropped.
+                    drop(sender.send(watch));
+                }
+            }
+        }));
+        receiver
     }
 }

@@ -1,7 +1,7 @@
 //! After a disconnect, a watch resumes where it stopped. It neither misses nor repeats an event.
 
 use super::support::fake_lease::FakeCluster;
-use super::support::{client, ms, within};
+use super::support::{client, ms, until, within};
 use crate::{Client, ClientConfig, Error, WatchEventKind};
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::{Failure, Problem};
@@ -85,6 +85,15 @@ async fn an_observer_reports_each_outage_and_then_the_unchanged_leader() {
         assert!(within(observer.next()).await.unwrap_err().is_outage());
     }
     assert!(cluster.watched().iter().all(|request| request.exact));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_observer_reports_the_current_leader_before_its_watch_has_started() {
+    let (cluster, config) = FakeCluster::in_memory(&Default::default());
+    let mut observer = Client::new(config).unwrap().observe("r");
+    assert_eq!(within(observer.next()).await, Ok(None));
+    until("the watch starts without another call", || cluster.watched().pop()).await;
+    assert!(within(observer.next()).await.unwrap_err().is_outage(), "no watch was scripted");
 }
 
 #[tokio::test]
