@@ -68,13 +68,23 @@ impl Channels {
     }
 
     pub(crate) fn link_to(&self, address: &Address, now: Instant) -> Link {
+        self.link_or_adopt(address, None, now)
+    }
+
+    /// Like [`link_to`](Self::link_to), but a new link uses `connected` if it is set.
+    pub(crate) fn link_or_adopt(
+        &self,
+        address: &Address,
+        connected: Option<Channel>,
+        now: Instant,
+    ) -> Link {
         let mut open = self.open.lock();
         if open.len() >= CHANNELS_MAX && !open.contains_key(address) {
             open.clear();
         }
         let create = || {
             let endpoint = endpoint(address, self.connect_timeout, KEEPALIVE);
-            let channel = self.connector.connect_lazily(endpoint);
+            let channel = connected.unwrap_or_else(|| self.connector.connect_lazily(endpoint));
             (Link { address: address.clone(), channel, write_stream: Arc::default() }, now)
         };
         open.entry(address.clone()).or_insert_with(create).0.clone()

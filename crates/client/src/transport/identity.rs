@@ -13,18 +13,20 @@
 //!
 //! To apply these rules, the client asks all endpoints for their cluster id. This is called a
 //! *survey*. It does so before its first request, and again while there is a conflict. Each address
-//! of a DNS name counts as an endpoint.
+//! of a DNS name counts as an endpoint. A survey also finds the leader, so that calls can begin
+//! there.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use leasehold_api::pb::lease::v1::cluster_service_client::ClusterServiceClient;
 use leasehold_api::pb::lease::v1::{NodeRole, StatusRequest};
-use leasehold_net::{endpoint, for_cluster, no_response_message};
+use leasehold_net::{Channel, endpoint, for_cluster, no_response_message};
 use leasehold_types::{Address, ClusterId, Fault};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -49,7 +51,7 @@ pub(crate) enum Purpose {
 
 /// The survey result for one address.
 #[derive(Clone)]
-enum SurveyResult {
+pub(crate) enum SurveyResult {
     NoResponse,
     /// The request failed quickly, or the node is not initialised.
     NoCluster,
@@ -57,6 +59,7 @@ enum SurveyResult {
         id: ClusterId,
         members: usize,
         is_removed: bool,
+        leads: bool,
     },
 }
 
@@ -65,6 +68,12 @@ type ClusterIds = BTreeMap<Address, ClusterId>;
 
 /// A node's address and its result, if already known from a welcome message.
 type KnownResult<'a> = Option<(&'a Address, SurveyResult)>;
+
+/// Asks one address in a survey. The result of a failed request is [`SurveyResult::NoResponse`].
+type Probe<'a> = &'a (dyn Fn(Address) -> BoxFuture<'a, SurveyResult> + Sync);
+
+/// The open connections of a survey, for the call that has started it.
+pub(crate) type SurveyedChannels = Mutex<BTreeMap<Address, Channel>>;
 
 /// The cluster of one client. See the [module](self).
 #[derive(Debug)]
@@ -78,7 +87,7 @@ pub(crate) struct Identity {
     leases: Arc<()>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct State {
     own: Option<ClusterId>,
     /// Whether a survey has found the client's cluster and no other.
@@ -88,15 +97,15 @@ struct State {
     /// it.
     doubt: Option<Fault>,
     surveyed_at: Option<Instant>,
+    /// The last node that has claimed to be the leader, unless it has failed since. Only a hint.
+    leader: Option<Address>,
     /// The last conflict that was logged.
     logged: Option<Fault>,
 }
 
 impl Identity {
     pub(crate) fn new(config: CheckedConfig) -> Self {
-        let (own, seen) = (config.cluster_id.clone(), ClusterIds::new());
-        let state =
-            State { own, is_confirmed: false, seen, doubt: None, surveyed_at: None, logged: None };
+        let state = State { own: config.cluster_id.clone(), ..State::default() };
         Self { config, state: state.into(), surveying: Default::default(), leases: Arc::default() }
     }
 
@@ -118,6 +127,25 @@ impl Identity {
     /// configuration error.
     pub(crate) fn is_confirmed(&self) -> bool {
         self.state.lock().is_confirmed
+    }
+
+    /// Whether the cluster is not confirmed, and no survey is running.
+    pub(crate) fn needs_first_survey(&self) -> bool {
+        !self.is_confirmed() && self.surveying.try_lock().is_ok()
+    }
+
+    /// The address at which a call should begin, because a follower needs another round trip.
+    pub(crate) fn leader(&self) -> Option<Address> {
+        self.state.lock().leader.clone()
+    }
+
+    pub(crate) fn record_leader(&self, address: &Address) {
+        self.state.lock().leader = Some(address.clone());
+    }
+
+    /// Records that the node at this address has failed.
+    pub(crate) fn forget_leader(&self, address: &Address) {
+        self.state.lock().leader.take_if(|leader| leader == address);
     }
 
     /// Returns a fault if an endpoint has reported a different cluster id.
@@ -171,8 +199,13 @@ impl Identity {
         if !self.is_confirmed()
             || is_endpoint && !self.is_own_cluster(found) && self.may_switch_cluster()
         {
-            let answer = SurveyResult::Cluster { id: found.clone(), members, is_removed: false };
-            self.survey_with(Some((address, answer))).await;
+            let answer = SurveyResult::Cluster {
+                id: found.clone(),
+                members,
+                is_removed: false,
+                leads: false,
+            };
+            self.survey_with(Some((address, answer)), &Mutex::default()).await;
         }
         if self.is_confirmed() && self.is_own_cluster(found) {
             return Ok(());
@@ -206,9 +239,11 @@ impl Identity {
         &self,
         purpose: Purpose,
         deadline: Instant,
+        channels: &SurveyedChannels,
     ) -> Result<Option<ClusterId>, Fault> {
         if purpose == Purpose::Read || self.state.lock().own.is_none() {
-            let surveyed = self.config.runtime.timeout_at(deadline, self.survey()).await;
+            let survey = self.survey_with(None, channels);
+            let surveyed = self.config.runtime.timeout_at(deadline, survey).await;
             if surveyed.is_none() && !self.is_confirmed() {
                 return Err(Fault::Unreachable {
                     why: no_response_message(&self.config.endpoints[0]),
@@ -223,10 +258,22 @@ impl Identity {
 
     /// Asks all endpoints for their cluster id, unless it is confirmed and there is no conflict.
     pub(crate) async fn survey(&self) {
-        self.survey_with(None).await;
+        self.survey_with(None, &Mutex::default()).await;
     }
 
-    async fn survey_with(&self, known: KnownResult<'_>) {
+    async fn survey_with(&self, known: KnownResult<'_>, channels: &SurveyedChannels) {
+        let probe = async |address: Address| {
+            let (result, channel) = self.ask_status(address.clone()).await;
+            if let SurveyResult::Cluster { .. } = result {
+                channels.lock().insert(address, channel);
+            }
+            result
+        };
+        self.survey_by(&|address| probe(address).boxed(), known).await;
+    }
+
+    /// Like [`survey`](Self::survey), with the caller's way to ask an address.
+    pub(crate) async fn survey_by(&self, probe: Probe<'_>, known: KnownResult<'_>) {
         let (runtime, before) = (&self.config.runtime, self.state.lock().surveyed_at);
         let is_needed = || match self.conflict() {
             None => !self.is_confirmed(),
@@ -243,7 +290,7 @@ impl Identity {
         if !is_needed() || known.is_none() && self.state.lock().surveyed_at != before {
             return;
         }
-        let answers = self.query_all_addresses(known).await;
+        let answers = self.query_all_addresses(probe, known).await;
         let (seen, doubt) = self.tally(&answers);
         let (most_common, count) = most_common(&seen).unzip();
         let mut state = self.state.lock();
@@ -260,6 +307,9 @@ impl Identity {
         }
         let are_own = seen.values().all(|id| state.own.as_ref() == Some(id));
         state.is_confirmed |= count.is_some() && are_own && doubt.is_none();
+        let is_leader = |answer: &SurveyResult| matches!(answer, SurveyResult::Cluster { id, leads: true, .. } if state.own.as_ref() == Some(id));
+        state.leader =
+            answers.into_iter().find_map(|(at, answer)| is_leader(&answer).then_some(at));
         state.doubt = doubt.filter(|_| !state.is_confirmed);
         (state.seen, state.surveyed_at) = (seen, Some(runtime.now()));
     }
@@ -267,7 +317,11 @@ impl Identity {
     /// Asks each address of each endpoint. An address that has not reported a cluster id is asked
     /// again after each connect timeout, because a load balancer may then choose another node. The
     /// first response's round trip sets the timeout for the others.
-    async fn query_all_addresses(&self, known: KnownResult<'_>) -> BTreeMap<Address, SurveyResult> {
+    async fn query_all_addresses(
+        &self,
+        probe: Probe<'_>,
+        known: KnownResult<'_>,
+    ) -> BTreeMap<Address, SurveyResult> {
         let CheckedConfig { endpoints, connector, runtime, connect_timeout, .. } = &self.config;
         let longest =
             (*connect_timeout * CONNECT_TIMEOUTS_MAX).min(self.config.request_timeout / 2);
@@ -289,7 +343,7 @@ impl Identity {
                         let known = known.clone().filter(|(at, _)| **at == address);
                         let answer = known.map_or(SurveyResult::NoResponse, |(_, answer)| answer);
                         answers.insert(address.clone(), answer);
-                        asked.push(self.ask(address));
+                        asked.push(self.ask(probe, address));
                     }
                 }
                 Some((address, answer, took)) = asked.next() => {
@@ -314,7 +368,7 @@ impl Identity {
                         !matches!(answer, SurveyResult::Cluster { .. })
                             && is_resolved(&**connector, address)
                     });
-                    asked.extend(open.map(|(address, _)| self.ask(address.clone())));
+                    asked.extend(open.map(|(address, _)| self.ask(probe, address.clone())));
                 }
             }
         }
@@ -328,7 +382,7 @@ impl Identity {
             (ClusterIds::new(), ClusterIds::new(), 0, 0);
         for (address, answer) in answers {
             silent += usize::from(matches!(answer, SurveyResult::NoResponse));
-            if let SurveyResult::Cluster { id, members: count, is_removed } = answer {
+            if let SurveyResult::Cluster { id, members: count, is_removed, .. } = answer {
                 members = members.max(*count);
                 (if *is_removed { &mut removed } else { &mut seen })
                     .insert(address.clone(), id.clone());
@@ -351,32 +405,43 @@ impl Identity {
         (seen, doubt)
     }
 
-    /// Queries one address over a temporary connection, so that the client does not stay connected
-    /// to every node.
-    async fn ask(&self, address: Address) -> (Address, SurveyResult, Duration) {
-        let CheckedConfig { connector, runtime, connect_timeout, .. } = &self.config;
-        let (began, limit) = (runtime.now(), *connect_timeout * CONNECT_TIMEOUTS_MAX);
-        let channel = connector.connect_lazily(endpoint(&address, limit, KEEPALIVE));
-        let status = ClusterServiceClient::new(channel).status(StatusRequest {}).await;
-        let took = runtime.now() - began;
+    /// Asks one address, and measures how long that takes.
+    async fn ask(&self, probe: Probe<'_>, address: Address) -> (Address, SurveyResult, Duration) {
+        let CheckedConfig { runtime, connect_timeout, .. } = &self.config;
+        let began = runtime.now();
+        let (answer, took) = (probe(address.clone()).await, runtime.now() - began);
+        match answer {
+            // Only a slow failure suggests dropped packets.
+            SurveyResult::NoResponse if took < *connect_timeout => {
+                (address, SurveyResult::NoCluster, took)
+            }
+            answer => (address, answer, took),
+        }
+    }
+
+    /// Queries one address over a new connection, so that the client does not stay connected to
+    /// every node.
+    pub(crate) async fn ask_status(&self, address: Address) -> (SurveyResult, Channel) {
+        let limit = self.config.connect_timeout * CONNECT_TIMEOUTS_MAX;
+        let channel = self.config.connector.connect_lazily(endpoint(&address, limit, KEEPALIVE));
+        let status = ClusterServiceClient::new(channel.clone()).status(StatusRequest {}).await;
         let answer = match status.map(tonic::Response::into_inner) {
             Ok(status) => {
                 ClusterId::new(&status.cluster_id).map_or(SurveyResult::NoCluster, |id| {
-                    let is_removed = status.role() == NodeRole::Removed;
-                    SurveyResult::Cluster { id, members: status.members.len(), is_removed }
+                    SurveyResult::Cluster {
+                        id,
+                        members: status.members.len(),
+                        is_removed: status.role() == NodeRole::Removed,
+                        leads: status.role() == NodeRole::Leader,
+                    }
                 })
             }
             Err(status) => {
                 tracing::debug!(%address, %status, "the status request failed");
-                // A slow failure suggests dropped packets, so treat it as no response.
-                if took < *connect_timeout {
-                    SurveyResult::NoCluster
-                } else {
-                    SurveyResult::NoResponse
-                }
+                SurveyResult::NoResponse
             }
         };
-        (address, answer, took)
+        (answer, channel)
     }
 
     /// Tells a node without a cluster that this client still holds leases, so that `cluster init`

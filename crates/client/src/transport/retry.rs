@@ -25,7 +25,7 @@ use crate::transport::backoff::Backoff;
 use crate::transport::channels::{Channels, Link, known_addresses};
 use crate::transport::denials::Denials;
 use crate::transport::endpoints::redirect_targets;
-use crate::transport::identity::{Identity, Purpose};
+use crate::transport::identity::{Identity, Purpose, SurveyedChannels};
 use crate::transport::timeouts::{self, Timeouts};
 
 const BROADCAST_TIMEOUT_MIN: Duration = Duration::from_secs(1);
@@ -88,14 +88,18 @@ impl Retrier {
         let mut backoff = Backoff::up_to(BACKOFF_LONGEST);
         let mut timeouts = self.timeouts.lock().clone();
         let mut route = Route::new(self.preferred.load(Ordering::Relaxed));
+        let mut is_first = true;
         let mut unknown: Option<Fault> = None;
         let mut connect_error: Option<String> = None;
         let mut other_clusters_in_a_row = 0;
         let mut denials = Denials::default();
         let mut open: Vec<Attempt<Fut>> = Vec::new();
         loop {
+            let surveyed = SurveyedChannels::default();
             let own = match cluster {
-                Some((identity, purpose)) => identity.cluster_id_for_call(purpose, deadline).await,
+                Some((identity, purpose)) => {
+                    identity.cluster_id_for_call(purpose, deadline, &surveyed).await
+                }
                 None => Ok(None),
             };
             let own =
@@ -105,8 +109,12 @@ impl Retrier {
                 open.pop();
             }
             let addresses = known_addresses(&**connector, endpoints);
+            if let Some((identity, _)) = cluster.filter(|_| std::mem::take(&mut is_first)) {
+                route.begin_at(identity.leader(), &addresses);
+            }
             let address = route.address(&addresses);
-            let mut link = self.channels.link_to(&address, runtime.now());
+            let connected = surveyed.into_inner().remove(&address);
+            let mut link = self.channels.link_or_adopt(&address, connected, runtime.now());
             link.channel = for_cluster(link.channel, own.as_ref());
             let answer = Box::pin(ask(link));
             let (sent, mut timeout) = (runtime.now(), timeouts.next_timeout(*request_timeout));
@@ -169,6 +177,7 @@ impl Retrier {
                 };
                 tracing::debug!(%address, %fault, "a call failed");
                 self.channels.failed(&address, sent, &fault);
+                cluster.inspect(|(identity, _)| identity.forget_leader(&address));
                 if let (Fault::OtherCluster { found, .. }, Some((identity, purpose))) =
                     (&fault, cluster)
                     && ClusterId::new(found)
@@ -316,6 +325,11 @@ struct Route {
 impl Route {
     const fn new(at: usize) -> Self {
         Self { at, leader: None, asked_leader: false, hints: 0 }
+    }
+
+    /// Begins the rotation at the leader, if it is one of the endpoints.
+    fn begin_at(&mut self, leader: Option<Address>, endpoints: &[Address]) {
+        self.at = endpoints.iter().position(|it| Some(it) == leader.as_ref()).unwrap_or(self.at);
     }
 
     fn address(&mut self, endpoints: &[Address]) -> Address {

@@ -6,16 +6,17 @@ use futures_util::StreamExt;
 use leasehold_api::Problem;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
-use leasehold_net::{Connector, Runtime, endpoint, no_response_message};
+use leasehold_net::{endpoint, no_response_message};
 use leasehold_types::{AccessRefusal, Address, Fault, with_causes};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
+use crate::config::CheckedConfig;
 use crate::error::{outcome_unknown, unreadable};
 use crate::lease::rules::message::Command;
 use crate::lease::session::wire::{self, NodeMessage, Welcome};
-use crate::transport::channels::KEEPALIVE;
+use crate::transport::channels::{CONNECT_TIMEOUTS_MAX, KEEPALIVE};
 
 /// Capacity of the send queue. If the node or the network is slow, the queue fills up and attempts
 /// time out.
@@ -35,16 +36,16 @@ pub(crate) struct Connection {
 
 impl Connection {
     /// Connects to a node and waits for its welcome message. Each of the two steps may take
-    /// `limit`. The preceding DNS lookup has no time limit.
+    /// [`CONNECT_TIMEOUTS_MAX`] connect timeouts. The preceding DNS lookup has no time limit.
     ///
     /// # Errors
     /// [`Problem::Access`] if the node denies access. Otherwise a fault.
     pub(crate) async fn dial(
-        connector: &dyn Connector,
-        runtime: &dyn Runtime,
+        config: &CheckedConfig,
         address: Address,
-        limit: Duration,
     ) -> Result<(Self, Welcome), Problem> {
+        let CheckedConfig { connector, runtime, connect_timeout, .. } = config;
+        let limit = *connect_timeout * CONNECT_TIMEOUTS_MAX;
         let unreachable = |why| Fault::Unreachable { why };
         let late = || unreachable(no_response_message(&address));
         connector.addresses(&address).await;

@@ -24,10 +24,11 @@ use leasehold_types::{AccessRefusal, Address, Fault};
 use crate::config::CheckedConfig;
 use crate::lease::rules::claims::Claims;
 use crate::lease::session::connection::Connection;
+use crate::lease::session::surveyed::{DialResult, SurveyedSessions, leads};
 use crate::lease::session::wire::Welcome;
 use crate::random::number_below;
 use crate::transport::backoff::{Backoff, MAX_DELAY};
-use crate::transport::channels::{CONNECT_TIMEOUTS_MAX, is_resolved, known_addresses};
+use crate::transport::channels::{is_resolved, known_addresses};
 use crate::transport::denials::Denials;
 use crate::transport::endpoints::Endpoints;
 use crate::transport::identity::Identity;
@@ -38,7 +39,6 @@ const FAULTS_IN_A_ROW_MAX: u32 = 3;
 /// because a node at its connection limit can evict a new connection before its first renewal.
 const DIALS_PER_TTL: u32 = 50;
 
-pub(crate) type DialResult = (Address, Result<(Connection, Welcome), Problem>);
 type LateDial = BoxFuture<'static, DialResult>;
 /// A connection attempt. On timeout, it also yields the unfinished dial, which may still succeed.
 type Dial = BoxFuture<'static, (DialResult, Option<LateDial>)>;
@@ -151,14 +151,13 @@ impl ConnectionManager {
         let addresses = known_addresses(&*self.config.connector, &self.config.endpoints);
         self.endpoints.set_configured(addresses);
         if let Some(address) = self.denials.untried(self.endpoints.known()).cloned() {
-            return self.dial_after(Duration::ZERO, address);
+            return self.dial_after(Duration::ZERO, address, None);
         }
-        let address = self.endpoints.pick(self.at(&now));
-        // The first session needs the cluster id of every endpoint, so query them while dialling.
-        if self.redial_pause.is_zero() && self.config.endpoints.len() > 1 {
-            self.survey_in_background();
-        }
-        self.dial_after(self.redial_pause, address);
+        let (picked, is_first) = (self.endpoints.pick(self.at(&now)), self.redial_pause.is_zero());
+        let address = self.identity.leader().filter(|_| is_first).unwrap_or(picked);
+        let surveyed = (is_first && self.identity.needs_first_survey())
+            .then(|| SurveyedSessions::open(self.config.clone(), Arc::clone(&self.identity)));
+        self.dial_after(self.redial_pause, address, surveyed);
     }
 
     /// Connects to the leader if it is another node. Until that succeeds, the current node forwards
@@ -171,7 +170,7 @@ impl ConnectionManager {
         };
         let at = self.at(&now);
         if self.endpoints.accept_redirect(leader, &connection.address, at) {
-            self.dial_after(Duration::ZERO, leader.clone());
+            self.dial_after(Duration::ZERO, leader.clone(), None);
         }
     }
 
@@ -188,7 +187,7 @@ impl ConnectionManager {
         welcome: &Welcome,
         now: Reading,
     ) -> Option<Connection> {
-        let (address, leads) = (&connection.address, welcome.leader_id == Some(welcome.node_id));
+        let (address, leads) = (&connection.address, leads(welcome));
         tracing::debug!(%address, node_id = %welcome.node_id, leads, "connected to a node");
         self.endpoints.on_connected(address, leads);
         self.denials.end_round();
@@ -218,6 +217,7 @@ impl ConnectionManager {
             self.identity.announce_leases(address);
         }
         self.endpoints.failed(address, self.at(&now));
+        self.identity.forget_leader(address);
         self.schedule_redial(claims);
         match problem {
             // The node of an open stream still accepts the credential.
@@ -234,6 +234,9 @@ impl ConnectionManager {
     pub(crate) fn on_welcome(&mut self, welcome: &Welcome, now: Reading) {
         if let State::Connected { faults_in_a_row, .. } = &mut self.state {
             *faults_in_a_row = 0;
+        }
+        if let Some(connection) = self.current().filter(|_| leads(welcome)) {
+            self.identity.record_leader(&connection.address);
         }
         let elsewhere = welcome.leader_id.is_some_and(|leader| leader != welcome.node_id);
         self.leader_elsewhere = welcome.leader_address.clone().filter(|_| elsewhere);
@@ -285,6 +288,7 @@ impl ConnectionManager {
         {
             tracing::debug!(address = %connection.address, %fault, "switching to another node");
             self.endpoints.failed(&connection.address, self.at(&now));
+            self.identity.forget_leader(&connection.address);
             self.state = State::Leaving(connection);
             self.schedule_redial(claims);
         }
@@ -308,7 +312,14 @@ impl ConnectionManager {
         self.redial_pause = self.redial.pause(&*self.config.random);
     }
 
-    fn dial_after(&mut self, pause: Duration, address: Address) {
+    /// Dials `address`, unless a survey opens the sessions. In that case, the result can be the
+    /// session with any endpoint.
+    fn dial_after(
+        &mut self,
+        pause: Duration,
+        address: Address,
+        mut surveyed: Option<SurveyedSessions>,
+    ) {
         let CheckedConfig { connector, runtime, connect_timeout, endpoints, .. } =
             self.config.clone();
         // Advertised addresses are often unreachable from the client, so they get a shorter
@@ -316,26 +327,32 @@ impl ConnectionManager {
         let is_endpoint =
             endpoints.iter().any(|endpoint| endpoint.has_same_host_and_port(&address));
         let timeout = if is_endpoint { connect_timeout } else { connect_timeout / 5 };
-        let (identity, timers, to) = (self.identity.clone(), runtime.clone(), address.clone());
-        let limit = connect_timeout * CONNECT_TIMEOUTS_MAX;
-        let (dialler, has_enough) = (connector.clone(), self.late_dials.len() >= endpoints.len());
-        let dial = async move { Connection::dial(&*dialler, &*timers, to, limit).await };
-        let admit = async move |address, outcome: Result<(Connection, Welcome), Problem>| {
-            let Ok((connection, welcome)) = outcome else { return (address, outcome) };
-            let admitted =
-                identity.admit(&address, &welcome.cluster_id, welcome.members.len()).await;
-            (address, admitted.map(|()| (connection, welcome)).map_err(Problem::from))
+        let (identity, config, to) = (self.identity.clone(), self.config.clone(), address.clone());
+        let has_enough = self.late_dials.len() >= endpoints.len();
+        let dial = async move {
+            if let Some(sessions) = &mut surveyed
+                && let Some(first) = sessions.first(&to).await
+            {
+                return (first, surveyed);
+            }
+            ((to.clone(), Connection::dial(&config, to).await), None)
+        };
+        let admit = async move |(dialled, others): (DialResult, Option<SurveyedSessions>)| {
+            let (address, Ok((_, welcome))) = &dialled else { return dialled };
+            match identity.admit(address, &welcome.cluster_id, welcome.members.len()).await {
+                Ok(()) => others.and_then(|it| it.leader(&identity)).unwrap_or(dialled),
+                Err(fault) => (dialled.0, Err(fault.into())),
+            }
         };
         self.dial = Some(Box::pin(async move {
             runtime.sleep(pause).await;
             let mut dial = dial.boxed();
-            if let Some(outcome) = runtime.timeout(timeout, &mut dial).await {
-                return (admit(address, outcome).await, None);
+            if let Some(dialled) = runtime.timeout(timeout, &mut dial).await {
+                return (admit(dialled).await, None);
             }
             let late = Err(Fault::Unreachable { why: no_response_message(&address) }.into());
             let goes_on = !has_enough || is_resolved(&*connector, &address);
-            let outcome = (address.clone(), late);
-            (outcome, goes_on.then(|| async move { admit(address, dial.await).await }.boxed()))
+            ((address, late), goes_on.then(|| async move { admit(dial.await).await }.boxed()))
         }));
     }
 
