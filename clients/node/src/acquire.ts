@@ -3,9 +3,10 @@ import type { CancelTarget } from "./cancellation.js";
 import { HOUR } from "./checks.js";
 import { type AcquireResponse, Claim, type Group } from "./claim.js";
 import { after, format, monotonic, now } from "./clock.js";
+import { BATCH_ITEMS_MAX } from "./coalescer.js";
 import type { Context } from "./context.js";
 import type { Deadline } from "./deadline.js";
-import { HeldError, LeaseholdError, outcomeUnknown } from "./errors.js";
+import { HeldError, LeaseholdError, outcomeUnknown, UnavailableError } from "./errors.js";
 import { type AcquireOptions, TTL_DEFAULT } from "./options.js";
 import { Refusal } from "./refusal.js";
 import type { Renewer } from "./renewer.js";
@@ -18,6 +19,21 @@ import { encodeDuration, isFault, type RenewResponse, renewalFailure, SWITCHED, 
 const WAITING_TTL_MAX = 30_000;
 const WAIT_MAX = 24 * HOUR;
 const POLL_MIN = 1000;
+/** The smallest number of claims in a round, unless fewer resources remain. */
+const WINDOW_MIN = 16;
+
+/** One claim of an acquire. */
+interface Bid {
+  resource: string;
+  requestId: string;
+  waits: boolean;
+  /** The cluster grants the claim only while the claim with this request id is held. */
+  predecessorId?: string;
+  /** Whether an earlier Cancel for the resource was pending during the Acquire call. */
+  hasMetCancel?: boolean;
+}
+
+const newRequestId = () => randomBytes(16).toString("base64");
 
 /** One acquire, of one or more resources. One deadline covers all its steps. */
 export class Acquisition {
@@ -28,8 +44,6 @@ export class Acquisition {
   readonly #waitEnds: number;
   readonly #deadline: Deadline;
   #ttl: number;
-  /** Whether an earlier Cancel for the resource was pending during the last Acquire call. */
-  #hasMetCancel = false;
 
   constructor(context: Context, renewer: Renewer, options: AcquireOptions) {
     const { wait = 0, ttl = TTL_DEFAULT, signal } = options;
@@ -48,10 +62,7 @@ export class Acquisition {
       const [claims, group]: [Claim[], Group] = [[], { isInterrupted: false }];
       let isUsable = false;
       try {
-        for (const resource of resources) {
-          const stopWatching = this.#warnAboutOwnLease(resource);
-          claims.push(await this.#acquire(resource, group).finally(stopWatching));
-        }
+        await this.#acquireInOrder(resources, group, claims);
         const connecting = this.#renewer.connect();
         if (connecting) await this.#deadline.wait(connecting);
         this.#deadline.throwIfAborted();
@@ -91,24 +102,80 @@ export class Acquisition {
     void this.#renewer.connect(); // The handshake overlaps the Acquire.
   }
 
-  /** Claims the resource until it is granted, or refused because of a claim that is in use. */
-  async #acquire(resource: string, group: Group): Promise<Claim> {
-    const deadline = this.#deadline;
-    while (true) {
-      await this.#prepareClaims();
-      const waitsLonger = this.#waitLeft > WAIT_MAX;
-      try {
-        return await this.#claim(resource, group);
-      } catch (error) {
-        deadline.throwIfAborted();
-        if (!(error instanceof LeaseholdError)) throw error;
-        if (!waitsLonger || error.reason !== "WAIT_OVER") await this.#prepareRetry(resource, error);
+  /** Adds each lease to `claims`. It claims many resources in one round, and waits for only one at a time. */
+  async #acquireInOrder(resources: string[], group: Group, claims: Claim[]): Promise<void> {
+    for (let window = BATCH_ITEMS_MAX; claims.length < resources.length; ) {
+      const before = claims.length;
+      if (before < resources.length - 1) {
+        const stop = await this.#round(resources.slice(before, before + window), group, claims);
+        window = Math.min(stop ? Math.max(2 * (claims.length - before), WINDOW_MIN) : 2 * window, BATCH_ITEMS_MAX);
+        if (!stop) continue;
+        const error = this.#checkFailure(stop.error);
+        if (error.reason === "PREDECESSOR_NOT_HELD") continue;
+        // A refused try-lock says nothing about a wait. A fault ends a try-lock only at the deadline.
+        if (!this.#options.wait || error instanceof UnavailableError) {
+          await this.#prepareRetry(stop.bid, error);
+          continue;
+        }
       }
+      claims.push(await this.#acquire(resources[claims.length], group));
     }
   }
 
+  /**
+   * Sends try-locks together, and adds the leases before the first failure to `claims`. Returns that failure. Each claim
+   * depends on the one before it, so two callers cannot take the resources of each other, and both fail.
+   */
+  async #round(resources: string[], group: Group, claims: Claim[]): Promise<{ bid: Bid; error: unknown } | undefined> {
+    await this.#prepareClaims();
+    const ids = resources.map(newRequestId);
+    const bids = resources.map((resource, at) => ({
+      resource,
+      requestId: ids[at],
+      predecessorId: ids[at - 1],
+      waits: false,
+    }));
+    const results = await Promise.allSettled(bids.map((bid) => this.#claim(bid, group)));
+    const unused: Claim[] = [];
+    let stop: { bid: Bid; error: unknown } | undefined;
+    for (const [at, result] of results.entries()) {
+      if (result.status === "fulfilled") (stop ? unused : claims).push(result.value);
+      else stop ??= { bid: bids[at], error: result.reason };
+    }
+    // Faults can leave a gap. Waiting for a resource while holding a later one could deadlock.
+    await this.#discard(unused);
+    return stop;
+  }
+
+  /** Claims the resource until it is granted, or refused because of a claim that is in use. */
+  async #acquire(resource: string, group: Group): Promise<Claim> {
+    const stopWatching = this.#warnAboutOwnLease(resource);
+    try {
+      while (true) {
+        await this.#prepareClaims();
+        const waitsLonger = this.#waitLeft > WAIT_MAX;
+        const bid = { resource, requestId: newRequestId(), waits: !!this.#options.wait };
+        try {
+          return await this.#claim(bid, group);
+        } catch (thrown) {
+          const error = this.#checkFailure(thrown);
+          if (!waitsLonger || error.reason !== "WAIT_OVER") await this.#prepareRetry(bid, error);
+        }
+      }
+    } finally {
+      stopWatching();
+    }
+  }
+
+  /** Throws unless the error of a claim is a refusal or a fault. */
+  #checkFailure(error: unknown): LeaseholdError {
+    this.#deadline.throwIfAborted();
+    if (error instanceof LeaseholdError) return error;
+    throw error;
+  }
+
   /** Returns if a new claim can succeed after this error. Otherwise it throws the error for the application. */
-  async #prepareRetry(resource: string, error: LeaseholdError): Promise<void> {
+  async #prepareRetry({ resource, hasMetCancel }: Bid, error: LeaseholdError): Promise<void> {
     const [deadline, { reason, metadata }] = [this.#deadline, error];
     if (error instanceof HeldError) {
       const refusal = new Refusal(
@@ -118,7 +185,6 @@ export class Acquisition {
         () => this.#renewer.claimsOn(resource),
         error,
       );
-      const hasMetCancel = this.#hasMetCancel;
       await refusal.explain(deadline);
       if (!hasMetCancel || refusal.isCertain) throw refusal.toError();
       await this.#awaitCancels(resource);
@@ -152,20 +218,26 @@ export class Acquisition {
   }
 
   /** Tries to get a lease with one request id. After a failure, it cancels the claim. */
-  async #claim(resource: string, group: Group): Promise<Claim> {
-    const { wait, shared, slots, note, lockDelay = 0, holdAtLeast = 0 } = this.#options;
+  async #claim(bid: Bid, group: Group): Promise<Claim> {
+    const { resource, requestId, predecessorId, waits } = bid;
+    const { shared, slots, note, lockDelay = 0, holdAtLeast = 0 } = this.#options;
     const { leftovers, cluster, settings } = this.#context;
-    const requestId = randomBytes(16).toString("base64");
     const pollLimit = Math.max(Math.min(this.#ttl, WAITING_TTL_MAX) / 3, POLL_MIN);
     const call = this.#context.call<AcquireResponse>("Acquire", {
       deadline: this.#deadline,
       // The last poll ends soon after the wait, so that there is time for another node.
-      pollLimit: wait ? () => Math.min(pollLimit, this.#waitLeft + POLL_MIN) : undefined,
+      pollLimit: waits ? () => Math.min(pollLimit, this.#waitLeft + POLL_MIN) : undefined,
+      batchField: waits && !this.#mayBatchWaiter(resource) ? undefined : "acquires",
       message: () => ({
-        ...{ resource, requestId, slots, note, holder: settings.holder },
+        resource,
+        requestId,
+        predecessorId,
+        slots,
+        note: note || undefined,
+        holder: settings.holder,
         kind: `LEASE_KIND_${shared ? "SHARED" : slots ? "SLOT" : "EXCLUSIVE"}`,
         ttl: encodeDuration(this.#ttl),
-        wait: encodeDuration(wait && Math.min(Math.max(this.#waitLeft, 1), WAIT_MAX)),
+        wait: waits ? encodeDuration(Math.min(Math.max(this.#waitLeft, 1), WAIT_MAX)) : undefined,
         lockDelay: encodeDuration(lockDelay),
         holdAtLeast: encodeDuration(holdAtLeast),
       }),
@@ -173,7 +245,7 @@ export class Acquisition {
     const endWatch = leftovers.watch(resource);
     try {
       const answer = await call.run().finally(() => {
-        this.#hasMetCancel = endWatch();
+        bid.hasMetCancel = endWatch();
       });
       const claim = new Claim(this.#context, resource, requestId, this.#options, group, call.clusterId, answer);
       await this.#refresh(claim);
@@ -196,6 +268,15 @@ export class Acquisition {
       }
       throw error;
     }
+  }
+
+  /**
+   * A claim that a Batch has queued needs a second request. That is a waste if this client's own claims fill the resource.
+   * After the wait, the claim would have ended before that request, which then could not report WAIT_OVER.
+   */
+  #mayBatchWaiter(resource: string): boolean {
+    const ownClaims = this.#renewer.claimsOn(resource).length + this.#context.leftovers.watchers(resource);
+    return this.#waitLeft > 0 && (!!this.#options.shared || ownClaims < (this.#options.slots ?? 1));
   }
 
   /** Renews a new lease that has less than half of its ttl left, for example after a wait. */

@@ -5,8 +5,8 @@ import type { Deadline } from "./deadline.js";
 import type { Endpoint } from "./endpoint.js";
 import type { Purpose } from "./identity.js";
 import { NODES } from "./service.js";
-import { type Answer, type Attempt, type Outcome, silence } from "./transport.js";
-import { CLOSED, type Failure, isFault, notApplied, SWITCHED, toError, unknown } from "./wire.js";
+import { type Answer, type Attempt, type Outcome, type Request, silence } from "./transport.js";
+import { CLOSED, type Failure, isFault, notApplied, QUEUED, SWITCHED, toError, unknown } from "./wire.js";
 
 const HEDGE_MIN = 1000;
 export const HEDGE_MAX = 5000;
@@ -23,17 +23,26 @@ export interface CallOptions<T> {
   clusterId?: string;
   /** Makes the call a long poll, and returns the timeout for each attempt. So a waiting claim survives a silent node. */
   pollLimit?: () => number;
+  /** Lets the attempts share a Batch with other calls. For a long poll, this applies only to the first attempt. */
+  batchField?: Request["batchField"];
   /** The first attempt goes to the endpoint after this one. */
   previous?: Endpoint;
   /** Gets the number of attempts that may have had an effect. */
   mayRetry?(unsettled: number): boolean;
   /** Can turn the outcome of an attempt into a failure. */
   validate?(outcome: Outcome<T>): Failure | undefined;
+  /** Returns how long a definite response waits for the attempts that are still open. `validate` sees their outcomes. */
+  lateResponseWait?(): number;
 }
+
+/** Calls that fail within this time get the same jitter, so that their retries can share a Batch. */
+const JITTER_LIFETIME = 10;
+let jitter = { factor: 1, drawnAt: Number.NEGATIVE_INFINITY };
 
 /** Returns the delay after this many consecutive faults: 20 ms to 500 ms, with jitter. */
 export function backoff(faults: number, { retryAfter = 0 }: Failure): number {
-  return Math.max(Math.min(10 * 2 ** faults, 500) * (1 - Math.random() / 2), Math.min(retryAfter, 1000));
+  if (monotonic() - jitter.drawnAt > JITTER_LIFETIME) jitter = { factor: 1 - Math.random() / 2, drawnAt: monotonic() };
+  return Math.max(Math.min(10 * 2 ** faults, 500) * jitter.factor, Math.min(retryAfter, 1000));
 }
 
 export function orThrow<T>(outcome: Result<T>): Answer<T> {
@@ -91,6 +100,8 @@ export class Call<T> {
   #limit = 0;
   /** Whether the last poll has run to its timeout. */
   #isWaiting = false;
+  /** Whether a Batch has queued the claim. That attempt is unsettled, but it was no waiting call. */
+  #isQueuedByBatch = false;
   /** Whether the node of the latest poll was asked for a sign of life. */
   #isProbed = false;
   #resolve?: (outcome: Result<T>) => void;
@@ -142,11 +153,12 @@ export class Call<T> {
   }
 
   #send(endpoint = this.#cluster.after(this.#previous)): void {
-    const [{ path, message, pollLimit, deadline }, { settings, service }] = [this.#options, this.#cluster];
+    const [{ path, message, pollLimit, batchField, deadline }, { settings, service }] = [this.#options, this.#cluster];
     const request = {
       path,
       message: () => message(this.clusterId),
       clusterId: service === NODES ? this.clusterId : undefined,
+      batchField: pollLimit && this.#previous ? undefined : batchField,
       lane: "call",
       admission: pollLimit ? (this.#isWaiting ? undefined : "paced") : "limited",
       isBackground: !deadline.keepsAlive,
@@ -173,7 +185,12 @@ export class Call<T> {
     if (!failure || failure.kind === "refusal") {
       if (this.#faults.size > 0) this.#cluster.preferred = endpoint;
       if (!isPoll) this.#cluster.roundTrip = took;
-      this.#finish(outcome);
+      this.#finishSoon(outcome);
+      return;
+    }
+    if (failure === QUEUED) {
+      this.#isQueuedByBatch = true;
+      if (attempt === this.#latest) this.#send(endpoint);
       return;
     }
     // A waiter keeps its claim until the conflict ends, or the client switches to the new cluster.
@@ -194,11 +211,12 @@ export class Call<T> {
     if (attempt !== this.#latest) return;
     [this.#latest, this.#isWaiting] = [undefined, hasRunOut];
     const delay = backoff(this.#faultCount, failure);
-    const isNeverQueued = isPoll && failure.reason === "QUEUE_FULL" && this.unsettled === 0;
+    const hasNeverWaited =
+      isPoll && failure.reason === "QUEUE_FULL" && this.unsettled === Number(this.#isQueuedByBatch);
     if (hasRunOut && took >= this.#limit / 2 && !this.#options.deadline.isOver) {
       this.#abortAttempts();
       this.#send(endpoint);
-    } else if (isNeverQueued && monotonic() + delay - this.#startedAt >= this.#cluster.settings.timeout) {
+    } else if (hasNeverWaited && monotonic() + delay - this.#startedAt >= this.#cluster.settings.timeout) {
       // Later waiters would overtake this one without a trace.
       this.#finish({ failure });
     } else {
@@ -282,6 +300,17 @@ export class Call<T> {
   #schedule(delay: number): void {
     this.#cancelTimer();
     this.#cancelTimer = this.#options.deadline.after(delay, () => this.#onTimer());
+  }
+
+  #finishSoon(outcome: Result<T>): void {
+    const wait = this.#open.size > 0 && this.#options.lateResponseWait?.();
+    if (!wait) {
+      this.#finish(outcome);
+      return;
+    }
+    this.#latest = undefined;
+    this.#cancelTimer();
+    this.#cancelTimer = this.#options.deadline.after(wait, () => this.#finish(outcome));
   }
 
   #finish(outcome: Result<T>): void {

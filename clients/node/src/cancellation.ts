@@ -121,6 +121,7 @@ export class Cancellation {
 
   #newCall<T>(method: string, message: object, deadline: Deadline): Call<T> {
     const { clusterId } = this.target;
-    return new Call(this.#cluster, { path: LEASE_SERVICE + method, deadline, clusterId, message: () => message });
+    const [path, batchField] = [LEASE_SERVICE + method, method === "Cancel" ? ("cancels" as const) : undefined];
+    return new Call(this.#cluster, { path, batchField, deadline, clusterId, message: () => message });
   }
 }

@@ -34,6 +34,11 @@ export function after(delay: number, action: () => void, keepsAlive = true): () 
   };
 }
 
+/** Runs the action at the end of this turn of the event loop. */
+export function soon(action: () => void): void {
+  setImmediate(action);
+}
+
 /** Returns the promise's result, or `undefined` after the timeout. */
 export function within<T>(timeout: number, promise: Promise<T>): Promise<T | undefined> {
   return new Promise((resolve, reject) => {

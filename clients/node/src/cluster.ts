@@ -1,5 +1,6 @@
 import { badField } from "./checks.js";
 import { monotonic } from "./clock.js";
+import { Coalescer } from "./coalescer.js";
 import type { Settings } from "./config.js";
 import { type Endpoint, Name } from "./endpoint.js";
 import { Identity } from "./identity.js";
@@ -23,6 +24,7 @@ export class Cluster {
   preferred?: Endpoint;
   /** The duration of the last ordinary call. */
   roundTrip = 0;
+  readonly #coalescer: Coalescer;
   #background = new AbortController();
   #warnedAt = Number.NEGATIVE_INFINITY;
 
@@ -31,6 +33,7 @@ export class Cluster {
     readonly service: Service,
   ) {
     this.transport = new Transport(settings, (nodeId) => this.survey.followHint(nodeId));
+    this.#coalescer = new Coalescer(this.transport);
     const { setting: key, variable } = service;
     const allowed = `an array of 1 to 64 "host:port", or ${variable}`;
     if (!Array.isArray(settings[key])) throw badField(key, `of type ${typeof settings[key]}`, allowed);
@@ -56,9 +59,10 @@ export class Cluster {
     name.refresh(this.#background.signal);
   }
 
-  /** Like {@link Transport.post}. It also notices if the endpoint has left the client's cluster. */
+  /** Like {@link Transport.post}. It also coalesces requests, and notices if the endpoint has left the client's cluster. */
   post<T>(endpoint: Endpoint, request: Request, limit: number, patience?: number): Attempt<T> {
-    const [attempt, { id }] = [this.transport.post<T>(endpoint, request, limit, patience), this.identity];
+    const sender = request.batchField ? this.#coalescer : this.transport;
+    const [attempt, { id }] = [sender.post<T>(endpoint, request, limit, patience), this.identity];
     void attempt.outcome.then(({ failure }) => {
       if (failure?.reason === this.service.conflict && id === this.identity.id) this.survey.suspect(endpoint);
     });

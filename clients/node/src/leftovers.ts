@@ -2,12 +2,13 @@ import { inBackground } from "./background.js";
 import { Cancellation, type CancelRequest, type CancelResult, type CancelTarget } from "./cancellation.js";
 import { monotonic } from "./clock.js";
 import type { Cluster } from "./cluster.js";
+import { BATCH_ITEMS_MAX } from "./coalescer.js";
 import { Limiter } from "./limiter.js";
 import { quoteName } from "./text.js";
 import { CLOSED, SWITCHED } from "./wire.js";
 
-/** Thousands of leases can be lost at once, and the retries of their Cancels must not use all CPU time. */
-const CANCELS_MAX = 128;
+/** One Batch. Thousands of leases can be lost at once, and the retries of their Cancels must not use all CPU time. */
+const CANCELS_MAX = BATCH_ITEMS_MAX;
 /** Above this number, the oldest block is forgotten. */
 const BLOCKS_MAX = 10_000;
 /** The cluster's clock can be slower than the client's. */
@@ -74,6 +75,11 @@ export class Leftovers {
       this.#prune(resource, activity);
       return activity.pending.size > 0 || activity.ended > ended;
     };
+  }
+
+  /** Returns the number of watches on a resource, which is that of its running Acquire calls. */
+  watchers(resource: string): number {
+    return this.#activities.get(resource)?.watchers ?? 0;
   }
 
   /** Records that the lock-delay of a claim may apply. A claim that may still be live first runs out its ttl. */

@@ -38,8 +38,10 @@ export interface Attempt<T> {
 export interface Request {
   path: string;
   lane: Lane;
-  /** Builds the message for each attempt. */
+  /** Builds the message for each attempt. A `Buffer` is its JSON. */
   message(): object;
+  /** The list of a Batch in which the request may be sent. */
+  batchField?: "acquires" | "cancels";
   /** Only the nodes of this cluster accept the request. */
   clusterId?: string;
   /** Whether the request lets the process exit. */
@@ -86,7 +88,10 @@ export class Transport {
   /** Starts a unary call. The server's timeout is `limit`, and ours is longer by `patience`. */
   post<T>(endpoint: Endpoint, request: Request, limit: number, patience = 1000): Attempt<T> {
     const headers = { "content-type": "application/json", "connect-timeout-ms": Math.ceil(limit) };
-    const body = () => JSON.stringify(request.message());
+    const body = () => {
+      const message = request.message();
+      return Buffer.isBuffer(message) ? message : JSON.stringify(message);
+    };
     return this.#start(endpoint, request, headers, body, limit + patience, (response) => readJson(response));
   }
 

@@ -98,7 +98,10 @@ export const SWITCHED: Failure = {
   mayBeApplied: true,
 };
 
-/** Status codes by name, and by number as in the result of a renewal. */
+/** Ends the attempt of an Acquire in a Batch, if its claim waits in the queue. */
+export const QUEUED = unknown("deadline", "the claim waits in the queue");
+
+/** Status codes by name, and by number as in the result of one item. */
 const FAULT_CODES = "canceled 1 unknown 2 deadline_exceeded 4 internal 13 unavailable 14 data_loss 15".split(" ");
 const REJECTIONS = ["NOT_AUTHENTICATED", "OTHER_CLUSTER", "WRONG_DATABASE"];
 
@@ -122,11 +125,16 @@ export function decodeFailure(error: WireError, server: string): Failure {
   return { kind, reason, message, mayBeApplied, metadata, retryAfter };
 }
 
+/** Returns why one item of a request has not succeeded. A newer server can send a result that is no error either. */
+export function itemFailure(error: WireError | undefined, server: string): Failure {
+  return error ? decodeFailure(error, server) : unknown("fault", `${server} sent an unknown result`);
+}
+
 /** Returns why the result of a renewal has no claim. */
 export function renewalFailure(response: RenewResponse, at: number, server: string): Failure | undefined {
   const result = response.results?.[at];
   if (result?.claim?.lease || result?.claim?.waiting) return undefined;
-  return result?.refused ? decodeFailure(result.refused, server) : unknown("fault", `${server} sent an unknown result`);
+  return itemFailure(result?.refused, server);
 }
 
 export const isFault = ({ kind }: Failure) => kind !== "refusal" && kind !== "rejection";

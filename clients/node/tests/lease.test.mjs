@@ -72,6 +72,16 @@ describe("leases", { concurrency: 4 }, () => {
     assert.equal(client.stats().losses, 2);
   });
 
+  test("a signal that is first read after a stop notice or a release has the first cause", async ({ client }) => {
+    const [set, released] = [await client.acquireAll(["a", "b"]), await client.acquire("c")];
+    await released.release();
+    await client.close();
+    await set.release();
+    assert.deepEqual([set.signal.reason.reason, set.get("b").signal.reason.reason], ["STOP_NOTICE", "STOP_NOTICE"]);
+    assert.equal(released.signal.reason, await released.lost);
+    assert.match(released.signal.reason.message, /this process has ended it/);
+  });
+
   test("disposal abandons a lease, unless it was released", async (cluster) => {
     const released = await cluster.client.acquire("a", { lockDelay: HOUR });
     await released.release();
@@ -171,7 +181,9 @@ describe("leases", { concurrency: 4 }, () => {
       isRefused ||= response.includes("HELD");
       return response;
     };
-    await Promise.all([first.release(), client.acquire("a")]);
+    const release = first.release();
+    await until(() => proxy.takeCalls().includes("Cancel")); // Otherwise both calls would share a batch.
+    await Promise.all([release, client.acquire("a")]);
     assert.ok(isRefused);
   });
 
@@ -194,7 +206,9 @@ describe("leases", { concurrency: 4 }, () => {
       if (response.includes("HELD")) dropsAfterRefusal = 0;
       return response;
     };
-    const [release, second] = [first.release(), client.acquire("a", { signal: stop.signal })];
+    const release = first.release();
+    await until(() => proxy.takeCalls().includes("Cancel"));
+    const second = client.acquire("a", { signal: stop.signal });
     await until(() => dropsAfterRefusal > 1);
     stop.abort();
     await assert.rejects(second, { name: "AbortError" });

@@ -79,10 +79,17 @@ export async function untilRenewed(lease) {
   lease.signal.throwIfAborted();
 }
 
+/** Changes the body of a small HTTP response. */
+export function editJson(response, edit) {
+  const [head, body] = response.split("\r\n\r\n");
+  const edited = JSON.stringify(edit(JSON.parse(body)));
+  return `${head.replace(/(?<=content-length: )\d+/, edited.length)}\r\n\r\n${edited}`;
+}
+
 /**
  * A TCP proxy. `edit` gets each response and the number of its connection, from 1. The connection is closed if `edit`
  * returns `null`, or if `drops` returns true for a request. If `refusal` returns an error, the proxy answers with it.
- * `requests` has the method and the connection of each request.
+ * `editRequest` must keep the length of a request. `requests` has the method, the connection and the text of each.
  */
 export async function startProxy(target) {
   const proxy = { accepted: 0, open: 0, drops: () => false, edit: (response) => response, close: () => server.close() };
@@ -91,15 +98,20 @@ export async function startProxy(target) {
   proxy.takeCalls = () => proxy.requests.splice(0).flatMap(({ method }) => (/Status|Renew/.test(method) ? [] : method));
   const server = createServer((client) => {
     const [number, node] = [++proxy.accepted, connect(Number(target.split(":")[1]), "127.0.0.1")];
+    let current = { text: "" };
     proxy.open++;
     client.on("close", () => proxy.open--);
     client.on("data", (request) => {
       const method = `${request}`.match(/^POST \S+\/(\w+) /)?.[1];
-      if (method) proxy.requests.push({ method, connection: number });
+      if (method) {
+        current = { method, connection: number, text: "" };
+        proxy.requests.push(current);
+      }
+      current.text += request;
       const body = JSON.stringify(proxy.refusal?.(`${request}`));
       if (body) client.end(`HTTP/1.1 401 \r\nconnection: close\r\ncontent-length: ${body.length}\r\n\r\n${body}`);
       else if (proxy.drops(`${request}`)) client.destroy();
-      else node.write(request);
+      else node.write(proxy.editRequest?.(`${request}`) ?? request);
     });
     node.setEncoding("latin1").on("data", async (response) => {
       const edited = await proxy.edit(response, number);
