@@ -3,7 +3,6 @@
 import { types } from "node:util";
 import { callWhenReady, orThrow } from "./call.js";
 import { badField, check, checkKeys, checkResource, checkText } from "./checks.js";
-import { monotonic } from "./clock.js";
 import { Cluster } from "./cluster.js";
 import { type ClientConfig, withDefaults } from "./config.js";
 import { Deadline } from "./deadline.js";
@@ -11,9 +10,11 @@ import { LeaseholdError, LeaseLostError, outcomeUnknown, UnavailableError } from
 import { checkGrant, type Grant } from "./grant.js";
 import { heldGrants } from "./held.js";
 import { Lease } from "./lease.js";
+import { NumberedWriter, type WireMutation } from "./numbered.js";
 import { STORE_SERVICE, STORES } from "./service.js";
-import { notSent, UnnumberedWriter, type WriteQueue } from "./unnumbered.js";
+import { UnnumberedWriter, type WriteQueue } from "./unnumbered.js";
 import { CLOSED, decodeInteger, isFault, toError } from "./wire.js";
+import { usesUpSequence, type WriteResult } from "./write-batch.js";
 
 /** At most 1 MiB. A string is stored as UTF-8. */
 export type Value = string | Uint8Array;
@@ -49,7 +50,7 @@ function toEntry({ key, value = "", version, token }: WireEntry): Entry {
   return { key, value: Buffer.from(value, "base64"), ...numbers };
 }
 
-function encodeMutation(mutation: Mutation): object {
+function encodeMutation(mutation: Mutation): WireMutation {
   checkKeys("a mutation", mutation, ["op", "key", "value", "expectedVersion"]);
   const { op, key, expectedVersion: version } = mutation;
   check(["put", "append", "delete"].includes(op), "op", op, "put, append or delete");
@@ -120,9 +121,6 @@ export class StoreCalls {
   }
 }
 
-/** The writes of each lease. All handles of a lease share this state, because its writes are numbered. */
-const writesByLease = new WeakMap<Lease, { sequence: number; failedAt: number; ended?: Promise<unknown> }>();
-
 /**
  * Reads and writes the keys of one resource, and sends a fencing token with each request. Each slot has its own keys,
  * and a shared lease allows only reads.
@@ -182,6 +180,9 @@ export class FencedStore {
    * only makes the store refuse smaller tokens. The writes of a lease or a grant are applied in the order of
    * their calls.
    *
+   * Concurrent writes under a `Lease` share a request. If its response is lost, the outcome of all but the last can stay
+   * unknown. Await each write to avoid that.
+   *
    * After `UnavailableError` or the reason `CLOSED`, the write may have been applied, or may still be. But it never
    * undoes a later write. After every other error, the data is unchanged.
    *
@@ -189,21 +190,8 @@ export class FencedStore {
    */
   async write(mutations: readonly Mutation[]): Promise<number> {
     const [lease, encoded] = [this.#lease, this.#encode(mutations)];
-    if (!lease) return this.#send(encoded, 0, (unsettled) => unsettled === 0);
-    const writes = writesByLease.get(lease) ?? { sequence: 0, failedAt: Number.NEGATIVE_INFINITY };
-    const [calledAt, sequence] = [monotonic(), ++writes.sequence];
-    const version = Promise.resolve(writes.ended).then(() => {
-      lease.check();
-      // The wait for the turn counts only in an outage, so that a long queue is no error.
-      const timeout = this.#calls.stores.settings.timeout - (writes.failedAt > calledAt ? monotonic() - calledAt : 0);
-      if (!this.#calls.isEnough(timeout)) throw notSent();
-      return this.#send(encoded, sequence, () => lease.remaining() > 0, timeout);
-    });
-    writes.ended = version.catch((error) => {
-      if (error instanceof UnavailableError) writes.failedAt = monotonic();
-    });
-    writesByLease.set(lease, writes);
-    return version;
+    if (lease) return this.#versionOf(await NumberedWriter.of(lease).send(this.#calls, encoded));
+    return this.#sendUnnumbered(encoded, (unsettled) => unsettled === 0);
   }
 
   /**
@@ -220,7 +208,7 @@ export class FencedStore {
     this.#lease?.check();
     await work();
     // The store accepts the record even after a loss, until the next holder has read the key.
-    await this.#send(record, 0);
+    await this.#sendUnnumbered(record);
     return true;
   }
 
@@ -229,7 +217,7 @@ export class FencedStore {
     return this.write([{ ...mutation, ...options }]);
   }
 
-  #encode(mutations: readonly Mutation[]): object[] {
+  #encode(mutations: readonly Mutation[]): WireMutation[] {
     if (this.#grant().shared) throw badField("the lease", "shared", "an exclusive lease or a slot, for a write");
     check(Array.isArray(mutations), "mutations", mutations, "an array");
     return mutations.map(encodeMutation);
@@ -242,16 +230,13 @@ export class FencedStore {
     return this.#lease ? new Deadline(timeout) : this.#calls.deadline(timeout);
   }
 
-  async #send(
-    mutations: object[],
-    sequence: number,
-    mayRetry?: (unsettled: number) => boolean,
-    timeout?: number,
-  ): Promise<number> {
-    const message = () => ({ ...this.#scope(), sequence, mutations });
-    const { outcome, unsettled } = await (sequence === 0
-      ? this.#unnumbered.send(this.#grant(), message, mayRetry)
-      : this.#calls.send<{ revision?: string }>("Write", message, this.#deadline(timeout), mayRetry));
+  async #sendUnnumbered(mutations: WireMutation[], mayRetry?: (unsettled: number) => boolean): Promise<number> {
+    const message = () => ({ ...this.#scope(), mutations });
+    return this.#versionOf(await this.#unnumbered.send(this.#grant(), message, mayRetry));
+  }
+
+  /** Returns the new version, or throws the write's error. */
+  #versionOf({ outcome, unsettled }: WriteResult): number {
     if (!outcome.failure) {
       const revision = decodeInteger("the version", outcome.response.revision);
       this.#unnumbered.observe(revision);
@@ -259,8 +244,7 @@ export class FencedStore {
     }
     const { failure } = outcome;
     const error = this.#reportLoss(toError(failure));
-    // The first two refusals use up the sequence number, so all attempts get the same response.
-    const isCertain = ["VERSION_MISMATCH", "VALUE_TOO_LARGE"].includes(failure.reason) || failure === CLOSED;
+    const isCertain = usesUpSequence(failure) || failure === CLOSED;
     if (unsettled > 0 && !isFault(failure) && !isCertain) {
       throw outcomeUnknown(`a write may have been applied: ${failure.message}`);
     }
@@ -305,7 +289,7 @@ export class Store implements Disposable {
   }
 
   /**
-   * Returns the handle for the keys of a lease. The client numbers the writes of a lease and sends one at a time, so a
+   * Returns the handle for the keys of a lease. The client numbers the writes of a lease, so they keep their order, and a
    * retry is never applied twice. If the store refuses the token, the lease is lost. The resource stays reserved until
    * you end the lease or its validity runs out, because other tasks may still work.
    *

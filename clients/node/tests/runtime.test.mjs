@@ -84,18 +84,25 @@ describe("the runtime", { concurrency: 4 }, () => {
       const note = (what) => { seen[what] ??= storage.getStore() ?? "none"; };
       http.request = (options, ...rest) => (note(options.path.split("/").pop()), request(options, ...rest));
       await storage.run("request", async () => {
-        const { Client } = createRequire(process.cwd() + "/")("leasehold-client");
+        const { Client, Store } = createRequire(process.cwd() + "/")("leasehold-client");
         const client = new Client({ logger: { warn: () => note("log"), error() {} } });
         const lease = await client.acquire("a", { ttl: 3000 });
         lease.signal.addEventListener("abort", () => note("listener"));
+        await client.run(["b", "c"], {}, () => {});
+        const data = new Store().fenced(lease);
+        await data.put("k", "v");
+        await Promise.all([data.put("k", "v"), data.put("k", "v")]);
         while (!seen.Renew) await new Promise((resolve) => setTimeout(resolve, 10));
         await client.close();
         await lease.release();
       });
       console.log(JSON.stringify(seen));`;
-    const background = ["Status", "Renew", "log", "listener", "Cancel"].map((what) => [what, "none"]);
+    const background = ["Status", "Renew", "log", "listener", "Cancel", "Batch", "WriteBatch"].map((what) => [
+      what,
+      "none",
+    ]);
     const seen = JSON.parse(await outputOf(startModule(env, program)));
-    assert.deepEqual(seen, { Acquire: "request", ...Object.fromEntries(background) });
+    assert.deepEqual(seen, { Acquire: "request", Write: "request", ...Object.fromEntries(background) });
   });
 
   test("a listener that throws or closes again hides no stop notice, and a closed client lets the process exit", async (cluster) => {

@@ -6,7 +6,7 @@ import { describe } from "node:test";
 import { promisify } from "node:util";
 import { LeaseLostError, Store, UnavailableError, VersionMismatchError } from "leasehold-client";
 import { TestCluster } from "leasehold-client/testing";
-import { outputOf, startProgram, test } from "./support.mjs";
+import { editJson, outputOf, startProgram, test, until } from "./support.mjs";
 
 describe("the store", { concurrency: 4 }, () => {
   test("a write applies all its mutations or none", async ({ client, store }) => {
@@ -30,6 +30,77 @@ describe("the store", { concurrency: 4 }, () => {
     await store.fenced(lease).write(Array.from({ length: 1000 }, (_, n) => ({ op: "put", key: `k${n}`, value: "" })));
     const entries = await store.fenced(lease).list();
     assert.deepEqual([entries.length, `${entries.at(-1).value}`], [1001, "abcdefgh"]);
+  });
+
+  test("concurrent writes share a request, and each has its own result", async ({ client }, viaProxy) => {
+    const [proxy, store] = await viaProxy(Store);
+    const data = store.fenced(await client.acquire("a"));
+    const [first, mismatch, invalid, last] = await Promise.allSettled([
+      data.append("log", "a"),
+      data.append("log", "b", { expectedVersion: 0 }),
+      data.put("in\u200bvisible", "c"),
+      data.append("log", "d"),
+    ]);
+    assert.deepEqual([...new Set(proxy.takeCalls())], ["WriteBatch"]);
+    assert.deepEqual([mismatch.reason.reason, invalid.reason.reason], ["VERSION_MISMATCH", "BAD_FIELD"]);
+    const { value, version } = await data.get("log");
+    assert.deepEqual([`${value}`, version > first.value, version], ["ad", true, last.value]);
+  });
+
+  test("a batch of writes stays within the store's limits", async ({ client, store }) => {
+    const data = store.fenced(await client.acquire("a"));
+    const puts = (count, value) => Array.from({ length: count }, (_, n) => ({ op: "put", key: `k${n}`, value }));
+    const writes = [...puts(300, "").map((it) => [it]), puts(600, ""), puts(600, "")];
+    writes.push(...puts(4, Buffer.alloc(2 ** 20)).map((it) => [it]));
+    const versions = await Promise.all(writes.map((mutations) => data.write(mutations)));
+    assert.ok(versions.every((version, at) => at === 0 || version > versions[at - 1]));
+  });
+
+  test("after a lost response, a batch is applied once, and its unknown outcomes say so", async ({
+    client,
+  }, viaProxy) => {
+    const [proxy, store] = await viaProxy(Store);
+    const data = store.fenced(await client.acquire("a"));
+    let drops = 1;
+    proxy.edit = (response) => (response.includes('"mark"') && drops-- > 0 ? null : response);
+    const results = await Promise.allSettled([..."abc"].map((letter) => data.append("log", letter)));
+    const { value, version } = await data.get("log");
+    assert.deepEqual(
+      [`${value}`, ...results.map((it) => it.value ?? it.reason.reason)],
+      ["abc", "OUTCOME_UNKNOWN", "OUTCOME_UNKNOWN", version],
+    );
+  });
+
+  test("a refused retry of a batch waits for the response to its first attempt", async ({ client }, viaProxy) => {
+    const [proxy, store] = await viaProxy(Store);
+    const data = store.fenced(await client.acquire("a"));
+    let deliverFirst;
+    proxy.edit = (response) => {
+      if (!response.includes('"mark"')) return response;
+      if (!deliverFirst) return new Promise((resolve) => (deliverFirst = () => resolve(response)));
+      setImmediate(() => setImmediate(deliverFirst));
+      return response;
+    };
+    await Promise.all([..."abc"].map((letter) => data.append("log", letter)));
+    assert.deepEqual([proxy.takeCalls().length > 1, `${(await data.get("log")).value}`], [true, "abc"]);
+  });
+
+  test("a fault of one write in a batch is retried, and does not fail the others", async ({ client }, viaProxy) => {
+    const [proxy, store] = await viaProxy(Store, { timeout: 3000 });
+    const data = store.fenced(await client.acquire("a"));
+    const failed = { code: 14, reason: "DATABASE_UNAVAILABLE", metadata: { applied: "no" } };
+    let faults = 1;
+    const failLast = ({ results }) => ({ results: [results[0], { failed }] });
+    proxy.edit = (response) =>
+      response.includes('"results"') && faults-- > 0 ? editJson(response, failLast) : response;
+    await Promise.all([data.append("log", "a"), data.append("log", "b")]);
+    assert.deepEqual([faults < 0, `${(await data.get("log")).value}`], [true, "ab"]);
+
+    faults = Infinity;
+    const [first, second] = await Promise.allSettled([data.put("k", "1"), data.put("k", "2")]);
+    assert.deepEqual([first.status, second.reason.name], ["fulfilled", "UnavailableError"]);
+    // The timeout can also end an attempt that is in flight.
+    assert.match(second.reason.reason, /DATABASE_UNAVAILABLE|OUTCOME_UNKNOWN/);
   });
 
   test("a write whose response is lost is applied once", async ({ client }, viaProxy) => {
@@ -102,7 +173,9 @@ describe("the store", { concurrency: 4 }, () => {
     const data = store.fenced(await client.acquire("a"));
     await data.put("k", "v");
     proxy.edit = () => null;
-    const [first, second] = await Promise.allSettled([data.put("k", "1"), data.put("k", "2")]);
+    proxy.takeCalls();
+    const sent = until(() => proxy.takeCalls().includes("Write"));
+    const [first, second] = await Promise.allSettled([data.put("k", "1"), sent.then(() => data.put("k", "2"))]);
     assert.deepEqual([first.reason.reason, second.reason.reason], ["OUTCOME_UNKNOWN", "UNREACHABLE"]);
   });
 
