@@ -28,7 +28,7 @@ BUGS = [
     ),
     bug("node-lost-lease-passes-check", 2, "STILL VALID", "src/claim.ts", "if (this.loss) throw this.loss;", ""),
     bug("java-no-notice-at-max-hold", 17, "has no stop notice", "Claim.java", "noticePeriod || now >= renewUntil", "noticePeriod"),
-    bug("node-loss-without-notice", 17, "has no stop notice", "src/claim.ts", "this.stop.abort(this.loss);", ""),
+    bug("node-loss-without-notice", 17, "has no stop notice", "src/claim.ts", "this.#stop?.abort(this.loss);", ""),
     bug("node-loss-is-not-logged", 15, "WRONG LOG", "src/claim.ts", 'if (how === "loss") this.#recordLoss(why);', ""),
     bug("java-own-lock-delay-is-held", 19, "FALSELY HELD", "Claim.java", "if (!isExpected", "if (false"),
     bug(

@@ -87,7 +87,9 @@ export class Acquisition {
 
   /** Without a response, or after an abort, the Cancels continue in the background. */
   async #discard(claims: Claim[]): Promise<void> {
-    for (const claim of claims) claim.end("release");
+    if (claims.length === 0) return;
+    const time = now();
+    for (const claim of claims) claim.end("release", time);
     const deadline = this.#deadline.atMost(this.#timeout);
     await Promise.all(claims.map((claim) => claim.cancellation?.wait(deadline)));
   }
@@ -248,9 +250,9 @@ export class Acquisition {
         bid.hasMetCancel = endWatch();
       });
       const claim = new Claim(this.#context, resource, requestId, this.#options, group, call.clusterId, answer);
-      await this.#refresh(claim);
+      const time = await this.#refresh(claim, answer.received);
       if (claim.clusterId !== cluster.identity.id) throw toError(SWITCHED);
-      this.#renewer.add(claim);
+      this.#renewer.add(claim, time);
       leftovers.supersede(resource, claim.token);
       return claim;
     } catch (error) {
@@ -279,20 +281,21 @@ export class Acquisition {
     return this.#waitLeft > 0 && (!!this.#options.shared || ownClaims < (this.#options.slots ?? 1));
   }
 
-  /** Renews a new lease that has less than half of its ttl left, for example after a wait. */
-  async #refresh(claim: Claim): Promise<void> {
+  /** Renews a new lease that has less than half of its ttl left, for example after a wait. Returns the time of its last response. */
+  async #refresh(claim: Claim, time: number): Promise<number> {
     const { requestId, clusterId } = claim;
     const message = () => ({ requestIds: [requestId] });
     const validate = (outcome: Outcome<RenewResponse>) =>
       outcome.failure ? undefined : renewalFailure(outcome.response, 0, outcome.endpoint.address);
     for (let least = claim.ttl / 2; !claim.isRevoked; least = claim.noticePeriod) {
-      if (claim.validUntil - now() > least) return;
+      if (claim.validUntil - time > least) return time;
       if (this.#deadline.timeLeft <= 0) break;
       const call = this.#context.call("Renew", { deadline: this.#deadline, clusterId, message, validate });
-      const { sent, response } = await call.run();
+      const { sent, received, response } = await call.run();
       const lease = response.results?.[0].claim?.lease;
       if (lease?.token !== `${claim.token}`) break;
       claim.extend(sent, lease);
+      time = received;
     }
     throw new LeaseholdError("ENDED", "the grant was revoked or replaced");
   }

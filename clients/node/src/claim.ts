@@ -32,6 +32,8 @@ export interface Group {
  * undone. Each query reads the clock, so it is correct even after a blocked event loop.
  *
  * Listeners and the logger can use the lease, so each transition calls them only after it has changed the state.
+ *
+ * The signal, the promise and the error are created at their first use, because they are expensive, and often not needed.
  */
 export class Claim {
   readonly fencedAs: string;
@@ -41,10 +43,6 @@ export class Claim {
   readonly noticePeriod: number;
   /** When the grant has arrived, by the monotonic clock. */
   readonly receivedAt = monotonic();
-  /** Aborts when the work must stop. */
-  readonly stop = new AbortController();
-  /** Aborts when the lease is lost or ended. */
-  readonly over = new AbortController();
 
   validUntil = Number.NEGATIVE_INFINITY;
   /** When a third of the ttl has passed since the last renewal. */
@@ -56,13 +54,18 @@ export class Claim {
   /** Whether the application has received the lease. */
   isInUse = false;
   isEndedByApplication = false;
+  isRefusedByStorage = false;
   /** Whether the log says that a waiter of the same client waits for this lease. */
   hasBlockedWaiter = false;
-  loss?: LeaseLostError;
   cancellation?: Cancellation;
   onFinish = () => {};
 
   #notice?: string;
+  /** Why the lease is lost or ended. */
+  #loss?: string | LeaseLostError;
+  #stop?: AbortController;
+  #lost?: Promise<LeaseLostError>;
+  #resolveLost?: (loss: LeaseLostError) => void;
   #hasCloseLimit = false;
   /** The time from the grant to the last confirmed renewal, which no longer counts for `holdAtLeast`. */
   #heldFor = 0;
@@ -88,6 +91,31 @@ export class Claim {
     this.ttl = decodeDuration(lease.ttl);
     this.noticePeriod = Math.min(options.notice ?? this.ttl / 10, this.ttl / 3);
     this.extend(sent, lease);
+  }
+
+  /** The error of a lease that is lost or ended. */
+  get loss(): LeaseLostError | undefined {
+    if (typeof this.#loss === "string") this.#loss = this.#lostBecause(this.#loss);
+    return this.#loss;
+  }
+
+  /** Aborts when the work must stop. */
+  get signal(): AbortSignal {
+    if (!this.#stop) {
+      this.#stop = new AbortController();
+      const reason = this.#notice ? this.#noticeError() : this.loss;
+      if (reason) this.#stop.abort(reason);
+    }
+    return this.#stop.signal;
+  }
+
+  /** Resolves when the lease is lost or ended. */
+  get lost(): Promise<LeaseLostError> {
+    this.#lost ??= new Promise((resolve) => {
+      if (this.loss) resolve(this.loss);
+      else this.#resolveLost = resolve;
+    });
+    return this.#lost;
   }
 
   /**
@@ -158,10 +186,10 @@ export class Claim {
   }
 
   /** Ends the lease for the application, unless it has ended in another way. */
-  end(how: Ending): void {
-    if (!this.update()) return;
+  end(how: Ending, time = now()): void {
+    if (!this.update(time)) return;
     this.isEndedByApplication = true;
-    this.#causesAtEnd = this.#causes();
+    this.#causesAtEnd = this.#causes(time);
     this.#finish("this process has ended it", how);
   }
 
@@ -182,6 +210,7 @@ export class Claim {
   loseToStorage(storage: string, refusal: LeaseLostError): void {
     this.update();
     if (this.loss) return;
+    this.isRefusedByStorage = true;
     this.#invalidate(refusal, "loss");
     this.#announce(`${storage} has refused its token: ${refusal.message}`, "loss");
   }
@@ -240,14 +269,18 @@ export class Claim {
     // Any task that reads the clock can get here, and its context means nothing to the logger and the listeners.
     inBackground(() => {
       if (this.isInUse) this.context.settings.logger.warn(`stop notice: ${why} ${this.#attributes}`);
-      this.stop.abort(new LeaseLostError("STOP_NOTICE", `the work on ${this} must stop: ${why}`));
+      this.#stop?.abort(this.#noticeError());
     });
+  }
+
+  #noticeError(): LeaseLostError {
+    return new LeaseLostError("STOP_NOTICE", `the work on ${this} must stop: ${this.#notice}`);
   }
 
   /** Invalidates the lease, and only then tells the cluster. The first cause wins. */
   #finish(why: string, how: Ending): void {
-    const wasValid = !this.loss;
-    if (wasValid) this.#invalidate(this.#lostBecause(why), how);
+    const wasValid = !this.#loss;
+    if (wasValid) this.#invalidate(why, how);
     const workStopped = !this.isInUse || (how === "release" && !this.options.holdAtLeast);
     const isAbandoned = this.isInUse && (how !== "release" || this.group.isInterrupted);
     const { resource, clusterId, ttl, token, requestId, options } = this;
@@ -259,8 +292,8 @@ export class Claim {
     if (wasValid) this.#announce(why, how);
   }
 
-  #invalidate(cause: LeaseLostError, how: Ending): void {
-    this.loss = cause;
+  #invalidate(cause: string | LeaseLostError, how: Ending): void {
+    this.#loss = cause;
     this.#unregister();
     this.renewUntil = Number.NEGATIVE_INFINITY;
     this.group.isInterrupted ||= how === "loss";
@@ -269,8 +302,8 @@ export class Claim {
   #announce(why: string, how: Ending): void {
     inBackground(() => {
       if (how === "loss") this.#recordLoss(why);
-      this.stop.abort(this.loss);
-      this.over.abort(this.loss);
+      this.#stop?.abort(this.loss);
+      this.#resolveLost?.(this.loss as LeaseLostError);
     });
   }
 
@@ -290,11 +323,11 @@ export class Claim {
     return `no renewal was confirmed in time${this.#causes()}`;
   }
 
-  #causes(): string {
-    const paused = this.context.pauses.total() - this.#pausedBefore;
-    const pause = `this process was paused, or its event loop was blocked, for ${format(paused)}`;
+  #causes(time = now()): string {
+    const paused = this.context.pauses.total(time) - this.#pausedBefore;
     // A pause that is short in relation to the ttl would only distract from the real cause.
-    return `${paused >= this.ttl / 10 ? `; ${pause}` : ""}${this.#failures}`;
+    if (paused < this.ttl / 10) return `${this.#failures}`;
+    return `; this process was paused, or its event loop was blocked, for ${format(paused)}${this.#failures}`;
   }
 
   #lostBecause(why: string): LeaseLostError {

@@ -127,7 +127,7 @@ export class Client implements AsyncDisposable {
   }
 
   /**
-   * Returns the resources in use whose names start with the prefix, in byte order. It reads 1,000 at a time, so a longer
+   * Returns the resources in use whose names start with the prefix, in byte order. It reads up to 10,000 at a time, so a longer
    * list is not a snapshot. It needs the permission `inspect`.
    */
   async list(prefix = ""): Promise<ResourceStatus[]> {
@@ -216,8 +216,8 @@ export class Client implements AsyncDisposable {
   async #acquire(resources: readonly string[], options: AcquireOptions): Promise<Claim[]> {
     check(Array.isArray(resources) && resources.length > 0, "resources", resources, "an array of at least one name");
     // The order of all libraries. Without a comparator, `sort` differs for some characters.
-    const byBytes = (a: string, b: string) => Buffer.compare(UTF8.encode(a), UTF8.encode(b));
-    const sorted = [...new Set(resources.map(checkResource))].sort(byBytes);
+    const encoded = [...new Set(resources.map(checkResource))].map((name) => ({ name, bytes: UTF8.encode(name) }));
+    const sorted = encoded.sort((a, b) => Buffer.compare(a.bytes, b.bytes)).map(({ name }) => name);
     const [began, { counters }] = [monotonic(), this.#context];
     const acquire = new Acquisition(this.#context, this.#renewer, checkOptions(options)).acquireAll(sorted);
     for (const name of options.wait ? sorted.filter(grantOfLock) : []) {

@@ -11,7 +11,7 @@ export const TICK = 200;
 /** The clock for timeouts. */
 export const monotonic = () => performance.now();
 
-/** The clock for leases. It also counts the time in which the machine was suspended. */
+/** The clock for leases. It also counts the time in which the machine was suspended. It is slow, because it reads a file. */
 export const now = () => suspendedTime() + monotonic();
 
 /**
@@ -57,12 +57,12 @@ export class Pauses {
   #total = 0;
 
   /** Ignores the time since the last tick, because the renewer sleeps without a lease. */
-  restart(): void {
-    this.#lastTick = now();
+  restart(time: number): void {
+    this.#lastTick = time;
   }
 
-  total(): number {
-    const gap = now() - this.#lastTick;
+  total(time = now()): number {
+    const gap = time - this.#lastTick;
     this.#lastTick += gap;
     if (gap > 2 * TICK) this.#total += gap;
     return this.#total;

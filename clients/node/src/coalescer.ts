@@ -124,10 +124,10 @@ export class Coalescer {
 
 function outcomeOfItem(batch: Outcome<BatchResponse>, field: keyof BatchResponse, at: number): Outcome<unknown> {
   if (batch.failure) return batch;
-  const { endpoint, sent } = batch;
+  const { endpoint, sent, received } = batch;
   const { cancelled, acquired, waiting, failed } = batch.response[field]?.[at] ?? {};
   const response = cancelled ?? acquired;
-  if (response) return { endpoint, sent, response };
+  if (response) return { endpoint, sent, received, response };
   if (waiting) return { endpoint, failure: QUEUED };
   return { endpoint, failure: itemFailure(failed, endpoint.address) };
 }

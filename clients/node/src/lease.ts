@@ -28,14 +28,15 @@ function readingClock(signal: AbortSignal, readClock: () => void): AbortSignal {
 }
 
 /** Ends the leases together. Rejects with the first loss, or else with the first unconfirmed end. */
-async function end(claims: readonly Claim[], how: Ending, limit = Number.POSITIVE_INFINITY): Promise<void> {
-  const deadline = new Deadline(Math.min(claims[0].context.settings.timeout, limit));
-  for (const claim of claims) claim.update(); // A stop notice of any lease counts for all.
-  for (const claim of claims) claim.end(how);
+async function end(claims: readonly Claim[], how: Ending, giveUpAt = Number.POSITIVE_INFINITY): Promise<void> {
+  const time = now();
+  const deadline = new Deadline(Math.min(claims[0].context.settings.timeout, giveUpAt - time));
+  for (const claim of claims) claim.update(time); // A stop notice of any lease counts for all.
+  for (const claim of claims) claim.end(how, time);
   const errors = await Promise.all(
     claims.map(async (claim) => {
       const result = claim.isEndedByApplication && (await claim.cancellation?.wait(deadline));
-      if (!result || claim.loss?.reason !== "LEASE_LOST") return claim.loss;
+      if (!result || claim.isRefusedByStorage) return claim.loss;
       return result.hadEnded ? claim.loseAtRelease() : result.failure && toError(result.failure);
     }),
   );
@@ -48,7 +49,7 @@ export async function endAfterWork(claims: readonly Claim[], how: Ending): Promi
   const validUntil = claims.reduce((latest, claim) => Math.max(latest, claim.validUntil), Number.NEGATIVE_INFINITY);
   const { logger } = claims[0].context.settings;
   try {
-    await end(claims, how, validUntil - now());
+    await end(claims, how, validUntil);
   } catch (error) {
     if (error instanceof LeaseLostError) return error;
     logger.warn(`the release of ${claims.join(", ")} is not confirmed: ${(error as Error).message}`);
@@ -78,31 +79,33 @@ export class Lease implements AsyncDisposable {
   readonly fencedAs: string;
   /** The number of the slot, from 0, if the lease was acquired with `slots`. */
   readonly slot?: number;
-  /**
-   * Aborts when the work must stop: at a stop notice, a loss or a release. Its reason is a {@link LeaseLostError}.
-   * `aborted` and `throwIfAborted` read the clock, so they are correct even after a blocked event loop. That does not
-   * apply to a signal that is derived from this one.
-   */
-  readonly signal: AbortSignal;
-  /** Resolves when the lease is lost or released. Another client may then hold the resource, so stop at the signal. */
-  readonly lost: Promise<LeaseLostError>;
 
   readonly #claim: Claim;
+  #signal?: AbortSignal;
   #noteSequence = 0;
 
   /** @internal */
   constructor(claim: Claim) {
-    const { signal: over } = claim.over;
     this.#claim = claim;
     this.resource = claim.resource;
     this.token = claim.token;
     this.fencedAs = claim.fencedAs;
     this.slot = claim.slot;
-    this.signal = readingClock(claim.stop.signal, () => claim.update());
-    this.lost = new Promise((resolve) => {
-      if (over.aborted) resolve(over.reason);
-      over.addEventListener("abort", () => resolve(over.reason));
-    });
+  }
+
+  /**
+   * Aborts when the work must stop: at a stop notice, a loss or a release. Its reason is a {@link LeaseLostError}.
+   * `aborted` and `throwIfAborted` read the clock, so they are correct even after a blocked event loop. That does not
+   * apply to a signal that is derived from this one.
+   */
+  get signal(): AbortSignal {
+    this.#signal ??= readingClock(this.#claim.signal, () => this.#claim.update());
+    return this.#signal;
+  }
+
+  /** Resolves when the lease is lost or released. Another client may then hold the resource, so stop at the signal. */
+  get lost(): Promise<LeaseLostError> {
+    return this.#claim.lost;
   }
 
   /** @internal Not a property, so that logging a lease does not show its request id. */
@@ -195,23 +198,28 @@ export class Lease implements AsyncDisposable {
 export class LeaseSet implements AsyncDisposable {
   /** In byte order of their resources. */
   readonly leases: readonly Lease[];
-  /** Aborts as soon as the {@link Lease.signal} of one lease does. It reads the clock in the same way. */
-  readonly signal: AbortSignal;
   readonly #claims: readonly Claim[];
+  #signal?: AbortSignal;
 
   /** @internal */
   constructor(claims: readonly Claim[]) {
-    const stop = new AbortController();
     this.#claims = claims;
     this.leases = claims.map((claim) => new Lease(claim));
-    for (const { signal } of this.leases) {
+  }
+
+  /** Aborts as soon as the {@link Lease.signal} of one lease does. It reads the clock in the same way. */
+  get signal(): AbortSignal {
+    if (this.#signal) return this.#signal;
+    const stop = new AbortController();
+    this.#signal = readingClock(stop.signal, () => {
+      const time = now();
+      for (const claim of this.#claims) claim.update(time);
+    });
+    for (const { signal } of this.#claims) {
       signal.addEventListener("abort", () => stop.abort(signal.reason));
       if (signal.aborted) stop.abort(signal.reason);
     }
-    this.signal = readingClock(stop.signal, () => {
-      const time = now();
-      for (const claim of claims) claim.update(time);
-    });
+    return this.#signal;
   }
 
   /** Returns the lease on one of the resources. */

@@ -91,11 +91,11 @@ export class Renewer {
     return this.#connecting;
   }
 
-  add(claim: Claim): void {
+  add(claim: Claim, time: number): void {
     const siblings = this.#byResource.get(claim.resource) ?? new Set();
     this.#byResource.set(claim.resource, siblings.add(claim));
-    if (this.schedules.size === 0) this.#context.pauses.restart();
-    claim.startCauses(this.#context.pauses.total());
+    if (this.schedules.size === 0) this.#context.pauses.restart(time);
+    claim.startCauses(this.#context.pauses.total(time));
     claim.onFinish = () => {
       this.schedules.delete(claim);
       if (siblings.delete(claim) && siblings.size === 0) this.#byResource.delete(claim.resource);
@@ -106,11 +106,10 @@ export class Renewer {
     };
     const schedule = newSchedule(claim);
     this.schedules.set(claim, schedule);
-    this.#visitBy(schedule.sendAt);
+    this.#visitBy(schedule.sendAt, time);
   }
 
-  #visitBy(instant: number): void {
-    const time = now();
+  #visitBy(instant: number, time = now()): void {
     if (this.schedules.size === 0 || Math.min(instant, time + TICK) >= this.#visitAt) return;
     this.#cancelTimer();
     this.#visitAt = Math.min(instant, time + TICK);

@@ -22,8 +22,8 @@ const CERTIFICATE_HINT = "; check that the servers trust the certificate in LEAS
 /** A class of traffic with its own connections, so that renewals and watches take none from the other calls. */
 export type Lane = "call" | "renewal" | "watch";
 
-/** `sent` is the lease clock's reading before the request of this response was sent. */
-export type Answer<T> = { endpoint: Endpoint; sent: number; response: T; failure?: undefined };
+/** `sent` and `received` are the lease clock's readings before the request, and after its response. */
+export type Answer<T> = { endpoint: Endpoint; sent: number; received: number; response: T; failure?: undefined };
 export type Outcome<T> = Answer<T> | { endpoint: Endpoint; failure: Failure };
 
 export interface Attempt<T> {
@@ -172,7 +172,7 @@ export class Transport {
         if (leaderId) this.#onLeaderHint(`${leaderId}`);
         outcome =
           response.statusCode === 200
-            ? { endpoint, sent, response: await read(response) }
+            ? { endpoint, sent, response: await read(response), received: now() }
             : { endpoint, failure: decodeFailure(await readJson(response), endpoint.address) };
       } catch (error) {
         return { endpoint, failure: this.#open.has(abort) ? this.#broken(endpoint, pools, error as Error) : CLOSED };
