@@ -48,6 +48,11 @@ public final class Observer implements AutoCloseable {
   private volatile Attempt watch;
   private Endpoint endpoint;
   private String clusterId;
+
+  /** How long the watch may be silent. It is shorter until the first message. */
+  private long silenceMax;
+
+  private boolean isNew = true;
   private boolean hasResult;
   private Optional<Holder> last = Optional.empty();
 
@@ -74,7 +79,7 @@ public final class Observer implements AutoCloseable {
       while (changes.isEmpty() || calls.isAborted()) {
         if (watch == null || calls.isAborted()) {
           connect();
-        } else if (receive(SILENCE_MAX) != null) {
+        } else if (receive() != null) {
           calls.sleep(50 * Clock.MILLISECOND);
         }
       }
@@ -82,6 +87,7 @@ public final class Observer implements AutoCloseable {
     } catch (InterruptedException e) {
       throw Threads.interrupted(e);
     } catch (UnavailableException e) {
+      isNew = false;
       hasResult = false;
       throw e;
     } finally {
@@ -101,7 +107,8 @@ public final class Observer implements AutoCloseable {
 
   /**
    * Reads the resource, and watches it on the same node. Each round begins at another node, because
-   * a node at its watch limit still answers the read.
+   * a node at its watch limit still answers the read. The very first result does not wait for the
+   * watch. Later ones do, because they tell the application that an outage is over.
    */
   private void connect() throws InterruptedException {
     long timeout = context.cluster.timeout;
@@ -113,7 +120,9 @@ public final class Observer implements AutoCloseable {
       Outcome read = read(request, new Deadline(limit));
       Json lease = read.response().message("state").message("lease");
       endpoint = read.endpoint();
-      Failure failure = startWatch(read.response().number("revision"), min(limit, timeout / 3));
+      startWatch(read.response().number("revision"), min(limit, timeout / 3));
+      Failure failure = isNew ? null : receiveFirst();
+      isNew = false;
       if (failure == null) {
         report(lease.has("token") && follows(lease.text("kind")) ? lease : null);
         return;
@@ -135,8 +144,8 @@ public final class Observer implements AutoCloseable {
     return context.cluster.run(Purpose.OBSERVE, deadline, calls, get).orThrow();
   }
 
-  /** Returns null once the first message has arrived, which has no events. */
-  private Failure startWatch(long revision, long timeout) throws InterruptedException {
+  /** The timeout is for the first message. */
+  private void startWatch(long revision, long timeout) {
     var queue = new LinkedBlockingQueue<Json>();
     Json request =
         new Json().set("prefix", resource).set("exact", true).set("afterRevision", revision);
@@ -148,26 +157,35 @@ public final class Observer implements AutoCloseable {
     attempt.outcome.thenRun(() -> queue.add(END));
     messages = queue;
     watch = attempt;
-    try {
-      return receive(calls.isAborted() ? 0 : timeout);
-    } catch (InterruptedException e) {
+    silenceMax = timeout;
+    if (calls.isAborted()) {
       attempt.abort();
+    }
+  }
+
+  /** Returns null once the first message has arrived, which has no events. */
+  private Failure receiveFirst() throws InterruptedException {
+    try {
+      return receive();
+    } catch (InterruptedException e) {
+      watch.abort();
       throw e;
     }
   }
 
   /** Handles one message. Returns null, or why the watch has ended. */
-  private Failure receive(long timeout) throws InterruptedException {
-    Json message = messages.poll(timeout, NANOSECONDS);
+  private Failure receive() throws InterruptedException {
+    Json message = messages.poll(silenceMax, NANOSECONDS);
     Failure failure;
     if (message == null) {
-      failure = Failure.silence(endpoint, timeout);
+      failure = Failure.silence(endpoint, silenceMax);
     } else if (message == END) {
       failure = watch.outcome.join().failure();
       failure = failure == null ? Failure.unknown(Kind.FAULT, endpoint + " ended it") : failure;
     } else if (message.has("error")) {
       failure = Failure.decode(message.message("error"), endpoint);
     } else {
+      silenceMax = SILENCE_MAX;
       message.messages("events").forEach(this::apply);
       return null;
     }
