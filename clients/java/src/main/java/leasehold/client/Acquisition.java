@@ -12,6 +12,9 @@ import leasehold.client.Failure.Kind;
  * one deadline: the wait plus the request timeout.
  */
 final class Acquisition {
+  /** The least size of a round after one that has stopped early. */
+  private static final int WINDOW_MIN = 16;
+
   /** Completes when the acquire has ended, and has begun to cancel its unused claims. */
   final CompletableFuture<Boolean> ended = new CompletableFuture<>();
 
@@ -22,12 +25,20 @@ final class Acquisition {
   final Deadline waitEnd;
   final Deadline deadline;
 
+  /** The cluster's limit can lower the default ttl. */
+  long ttl;
+
+  /** The largest number of claims in the next round. */
+  private int window = Batcher.ITEMS_MAX;
+
+  /** The running acquire of one resource, or null. */
   private Claimant current;
 
   Acquisition(ClientContext context, String holder, Options options) {
     this.context = context;
     this.holder = holder;
     this.options = options;
+    ttl = options.ttl() == 0 ? Options.TTL_DEFAULT : options.ttl();
     waitEnd = new Deadline(options.waitTime());
     deadline = new Deadline(options.waitTime() + context.cluster.timeout);
   }
@@ -39,14 +50,13 @@ final class Acquisition {
       var isInterrupted = new AtomicBoolean();
       boolean isHandedOver = false;
       try {
-        for (String resource : resources) {
+        while (claims.size() < resources.size()) {
           if (!claims.isEmpty() && deadline.isOver()) {
             throw outage(
                 "the timeout passed after %s of %s leases"
                     .formatted(claims.size(), resources.size()));
           }
-          current = new Claimant(this, resource, isInterrupted);
-          claims.add(current.acquire());
+          acquireNext(resources.subList(claims.size(), resources.size()), claims, isInterrupted);
         }
         isHandedOver = claims.stream().allMatch(Claim::handOver);
         if (isHandedOver) {
@@ -54,7 +64,9 @@ final class Acquisition {
         }
       } finally {
         if (!isHandedOver) {
-          awaitCancellations(claims.stream().map(Claim::discard).toList());
+          var cancellations = new ArrayList<Cancellation>();
+          context.together(() -> claims.forEach(claim -> cancellations.add(claim.discard())));
+          awaitCancellations(cancellations);
         }
       }
       // A lease got a stop notice while the client waited for another. Starting over keeps the
@@ -80,7 +92,35 @@ final class Acquisition {
     return Failure.unknown(Kind.FAULT, message).toException();
   }
 
+  /** Adds the leases on the first one or more of the remaining resources to the claims. */
+  private void acquireNext(List<String> rest, List<Claim> claims, AtomicBoolean isInterrupted) {
+    if (rest.size() == 1) {
+      claims.add(acquireOne(rest.get(0), isInterrupted));
+      return;
+    }
+    List<String> names = rest.subList(0, Math.min(window, rest.size()));
+    try (var round = new Round(this, names, isInterrupted)) {
+      int granted = round.run(claims);
+      window = Math.min(Math.max(WINDOW_MIN, 2 * granted), Batcher.ITEMS_MAX);
+      if (round.failure() != null) {
+        boolean mayWait = options.waitTime() > 0 && !deadline.isOver();
+        claims.add(mayWait ? acquireOne(names.get(granted), isInterrupted) : round.recover());
+      }
+    }
+  }
+
+  private Claim acquireOne(String resource, AtomicBoolean isInterrupted) {
+    try (var claimant = new Claimant(this, resource, isInterrupted)) {
+      current = claimant;
+      return claimant.acquire();
+    } finally {
+      current = null;
+    }
+  }
+
   private void onTick() {
-    current.warnIfBehindOwnLease();
+    if (current != null) {
+      current.warnIfBehindOwnLease();
+    }
   }
 }

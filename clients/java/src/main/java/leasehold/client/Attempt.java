@@ -21,6 +21,19 @@ final class Attempt {
     outcome.thenRun(this::cleanUp);
   }
 
+  void leaveQueue() {
+    startedAt = System.nanoTime();
+    isQueued = false;
+  }
+
+  /** Ends the attempt with the result of its request. */
+  void complete(Outcome result) {
+    if (result.isDefinite() && !outcome.isDone()) {
+      endpoint.answeredAt = System.nanoTime();
+    }
+    outcome.complete(result);
+  }
+
   void fail(Failure failure) {
     outcome.complete(new Outcome(endpoint, failure));
   }
@@ -44,7 +57,7 @@ final class Attempt {
     return isOpen;
   }
 
-  /** Replaces the timer for the attempt's timeout. */
+  /** Replaces the timer for the attempt's timeout. Null only cancels it. */
   synchronized void setTimer(Future<?> next) {
     if (timer != null) {
       timer.cancel(false);

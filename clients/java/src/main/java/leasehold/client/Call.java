@@ -14,7 +14,6 @@ import java.util.function.IntPredicate;
 import java.util.function.Supplier;
 import leasehold.client.Failure.Kind;
 import leasehold.client.Transport.Lane;
-import leasehold.client.Transport.Request;
 
 /**
  * A request with all its attempts. It tries one endpoint after another, until an attempt has a
@@ -27,12 +26,14 @@ final class Call {
   static final long ATTEMPT_MAX = 60 * Clock.SECOND;
   private static final long TIMER_LAG_MAX = 100 * Clock.MILLISECOND;
 
+  /** Thousands of calls can fail at once, and their retries must not use all CPU time. */
+  static final int RETRYING_MAX = 128;
+
   /** It never completes exceptionally. */
   final CompletableFuture<Outcome> outcome = new CompletableFuture<>();
 
   private final Cluster cluster;
   private final String id;
-  private final String method;
   private final Request request;
   private final Deadline deadline;
   private IntPredicate mayRetry = unsettled -> true;
@@ -40,6 +41,11 @@ final class Call {
 
   /** Null unless this call is a long poll. */
   private Poll poll;
+
+  private Lane firstPollLane;
+
+  /** The call needs a permit from this limiter for its first retry. It may be null. */
+  private Limiter retries;
 
   private final List<Attempt> open = new ArrayList<>();
   private Endpoint previous;
@@ -61,11 +67,14 @@ final class Call {
 
   /** Only servers with this id accept the call. {@code message} builds each attempt's message. */
   Call(Cluster cluster, String id, String method, Supplier<Json> message, Deadline deadline) {
+    this(cluster, id, cluster.service.request(method, id, message), deadline);
+  }
+
+  Call(Cluster cluster, String id, Request request, Deadline deadline) {
     this.cluster = cluster;
     this.id = id;
-    this.method = method;
+    this.request = request;
     this.deadline = deadline;
-    request = cluster.service.request(method, id, message);
     hedge = 3 * cluster.roundTrip;
   }
 
@@ -76,9 +85,19 @@ final class Call {
     return max(delay, min(last.retryAfter(), Clock.SECOND));
   }
 
-  /** Makes this call a long poll with one open attempt at a time, unless the state is null. */
-  Call polling(Poll state) {
+  /**
+   * Makes this call a long poll with one open attempt at a time. If the resource may be free, the
+   * first attempt may join a batch.
+   */
+  Call polling(Poll state, boolean mayBeFree) {
     poll = state;
+    firstPollLane = mayBeFree ? Lane.FIRST_WAIT : Lane.NEW_WAIT;
+    return this;
+  }
+
+  /** Makes the retries wait for a permit, which the call keeps until it ends. */
+  Call retryingThrough(Limiter limiter) {
+    retries = limiter;
     return this;
   }
 
@@ -99,10 +118,10 @@ final class Call {
     return this;
   }
 
+  /** It does nothing if the call has already started. */
   synchronized Call start() {
-    if (!outcome.isDone()) {
-      cluster.calls.add(this);
-      send(cluster.after(previous), Lane.NEW_WAIT);
+    if (!outcome.isDone() && cluster.calls.add(this)) {
+      send(cluster.after(previous), firstPollLane);
     }
     return this;
   }
@@ -115,7 +134,9 @@ final class Call {
   }
 
   synchronized void abort() {
-    finish(new Outcome(previous, Failure.CLOSED));
+    if (!outcome.isDone()) {
+      finish(new Outcome(previous, Failure.CLOSED));
+    }
   }
 
   /** Returns the number of attempts that have had an effect, or may still have one. */
@@ -129,6 +150,7 @@ final class Call {
     for (Failure fault : faults.values()) {
       reason = fault.isFault() ? fault.reason() : "UNREACHABLE";
     }
+    String method = request.path().substring(request.path().lastIndexOf('/') + 1);
     String message = method + " got no definite answer" + causes;
     return unsettled > 0
         ? Failure.unknown(Kind.FAULT, message)
@@ -172,7 +194,7 @@ final class Call {
     if (failure != null && !failure.mayBeApplied()) {
       unsettled--;
     }
-    if (failure == null || failure.kind() == Kind.REFUSAL) {
+    if (result.isDefinite()) {
       if (!faults.isEmpty()) {
         cluster.preferred = attempt.endpoint;
       }
@@ -268,7 +290,7 @@ final class Call {
       hedge *= 2;
     }
     if (!isOver && mayRetry.test(unsettled)) {
-      send(cluster.after(previous), Lane.NEW_WAIT);
+      retry();
       return;
     }
     cluster.preferred = cluster.after(previous);
@@ -276,6 +298,23 @@ final class Call {
       finish(new Outcome(previous, summary()));
     } else {
       schedule(Clock.NEVER);
+    }
+  }
+
+  private synchronized void retry() {
+    Limiter limiter = retries;
+    retries = null;
+    if (limiter != null) {
+      latest = null;
+      schedule(Clock.NEVER);
+      limiter.submit(
+          outcome,
+          () -> {
+            retry();
+            return outcome;
+          });
+    } else if (!outcome.isDone()) {
+      send(cluster.after(previous), Lane.NEW_WAIT);
     }
   }
 

@@ -15,9 +15,6 @@ import java.util.function.Consumer;
  * without a leader, and so the claim does not expire.
  */
 final class Canceller {
-  /** Thousands of leases can be lost at once, and their retries must not use all CPU time. */
-  private static final int RUNNING_MAX = 128;
-
   private static final long RETRY_MAX = 24 * 3_600 * Clock.SECOND;
 
   /** Identifies a claim. */
@@ -102,6 +99,13 @@ final class Canceller {
       }
     }
 
+    /** Returns whether no other acquire of this client wants the resource. */
+    boolean isAlone() {
+      synchronized (Canceller.this) {
+        return entry.trackers == 1;
+      }
+    }
+
     List<Cancellation> pending() {
       synchronized (Canceller.this) {
         return List.copyOf(entry.pending);
@@ -118,12 +122,12 @@ final class Canceller {
   }
 
   private final Cluster cluster;
-  private final Limiter limiter;
+  private final Limiter retries;
   private final Map<String, Entry> entries = new HashMap<>();
 
   Canceller(Cluster cluster) {
     this.cluster = cluster;
-    limiter = new Limiter(RUNNING_MAX, cluster.threads);
+    retries = new Limiter(Call.RETRYING_MAX, cluster.threads);
   }
 
   /**
@@ -143,7 +147,8 @@ final class Canceller {
             .set("isAbandoned", isAbandoned);
     Call call =
         new Call(cluster, claim.clusterId, "Cancel", () -> request, new Deadline(RETRY_MAX))
-            .outlastingRejections();
+            .outlastingRejections()
+            .retryingThrough(retries);
     var cancellation = new Cancellation(call);
     synchronized (this) {
       entries.computeIfAbsent(claim.resource, name -> new Entry()).pending.add(cancellation);
@@ -157,7 +162,7 @@ final class Canceller {
               remove(claim.resource, cancellation);
               cancellation.result.complete(result);
             });
-    limiter.submit(call.outcome, () -> call.start().outcome);
+    call.start();
     return cancellation;
   }
 
@@ -169,7 +174,7 @@ final class Canceller {
     return entries.values().stream().flatMap(entry -> entry.pending.stream()).toList();
   }
 
-  /** Gives up all Cancels, including those that have not started. */
+  /** Gives up all Cancels. */
   void abort() {
     pending().forEach(cancellation -> cancellation.call.abort());
   }

@@ -51,7 +51,7 @@ final class Claim {
   /** The thread of {@link LeaseRequest#run}, while the work runs. */
   volatile Thread worker;
 
-  private final long receivedAt = Clock.now();
+  final long receivedAt = Clock.now();
 
   /** Whether a lease of the same acquire has had a stop notice, or was lost. */
   private final AtomicBoolean isInterrupted;
@@ -189,7 +189,7 @@ final class Claim {
 
   /** Ends the lease for the application. Returns null if the lease had ended in another way. */
   synchronized Cancellation end(Ending how) {
-    if (update(Clock.now())) {
+    if (cancellation == null && update(Clock.now())) {
       isEndedByApplication = true;
       causesAtEnd = causes();
       finish("this process has ended it", how);
@@ -260,7 +260,9 @@ final class Claim {
 
   /** Returns null while the lease is valid. */
   synchronized Failure loss() {
-    update(Clock.now());
+    if (cancellation == null) {
+      update(Clock.now());
+    }
     return loss;
   }
 

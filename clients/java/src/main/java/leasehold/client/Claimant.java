@@ -5,26 +5,16 @@ import static java.lang.Math.min;
 import static leasehold.client.Acquisition.outage;
 
 import java.lang.System.Logger.Level;
-import java.security.SecureRandom;
-import java.util.Base64;
 import java.util.List;
-import java.util.Map;
-import java.util.Set;
 import java.util.concurrent.atomic.AtomicBoolean;
-import leasehold.client.Canceller.Key;
+import leasehold.client.Canceller.Cancellation;
 import leasehold.client.Canceller.Tracker;
-import leasehold.client.Failure.Kind;
 import leasehold.client.Identity.Purpose;
 
 /** Claims one resource of an {@link Acquisition}, with a new request id whenever a claim ends. */
-final class Claimant {
+final class Claimant implements AutoCloseable {
   /** The cluster's limit for the wait of one claim. */
   private static final long WAIT_MAX = 24 * 3_600 * Clock.SECOND;
-
-  /** After these refusals, the request id has no claim of this client. */
-  private static final Set<String> NO_CLAIM = Set.of("ENDED", "WAIT_OVER", "REQUEST_REUSED");
-
-  private static final SecureRandom RANDOM = new SecureRandom();
 
   private final Acquisition acquisition;
   private final ClientContext context;
@@ -34,12 +24,13 @@ final class Claimant {
   private final Deadline deadline;
   private final String resource;
   private final AtomicBoolean isInterrupted;
-  private final long beganAt = Clock.now();
+  private final Tracker cancels;
 
   /** Whether this thread runs the work of a lease that the claim would wait for. */
   private final boolean isNested;
 
-  private long ttl;
+  /** When {@link #acquire} began to wait. */
+  private long beganAt = Clock.NEVER;
 
   /** Null for a try-lock. */
   private Poll poll;
@@ -55,35 +46,69 @@ final class Claimant {
     cluster = context.cluster;
     options = acquisition.options;
     calls = acquisition.calls;
-    ttl = options.ttl() == 0 ? Options.TTL_DEFAULT : options.ttl();
     isNested = rivals().stream().anyMatch(claim -> claim.worker == Thread.currentThread());
-    if (options.waitTime() > 0 && HeldLeases.runsUnderLock(resource)) {
-      String problem = "leases are not reentrant, so its acquire waits until that lease ends";
-      Log.write(
-          Level.WARNING,
-          "this process runs under `leasehold lock` for " + Json.quote(resource) + "; " + problem);
-    }
     boolean isShort = isNested && acquisition.deadline.left() > cluster.timeout;
     deadline = isShort ? new Deadline(cluster.timeout) : acquisition.deadline;
-    poll = options.waitTime() > 0 && !isNested ? new Poll(ttl, cluster.timeout) : null;
+    poll = options.waitTime() > 0 && !isNested ? new Poll(acquisition.ttl, cluster.timeout) : null;
+    cancels = context.canceller.track(resource);
   }
 
   /** Claims the resource until it is granted, or refused because of other work. */
   Claim acquire() {
-    try (Tracker cancels = context.canceller.track(resource)) {
-      while (true) {
-        long waitLeft = waitLeft();
-        try {
-          return claim(cancels);
-        } catch (HeldException e) {
-          if (waitLeft <= WAIT_MAX) {
-            onHeld(e, cancels);
-          }
-        } catch (LeaseholdException e) {
-          prepareRetry(e);
-        }
+    if (options.waitTime() > 0) {
+      beganAt = Clock.now();
+      warnIfUnderLock();
+    }
+    while (true) {
+      long waitLeft = waitLeft();
+      try {
+        return claim();
+      } catch (LeaseholdException e) {
+        onFailure(e, waitLeft);
       }
     }
+  }
+
+  /** Like {@link #acquire}, after the failure of a try-lock in a {@link Round}. */
+  Claim acquireAfter(LeaseholdException failure) {
+    if (failure.reason().equals("OTHER_CLUSTER")) {
+      cluster.pauseAfterConflict(failure.getMessage(), deadline, calls);
+    } else {
+      onFailure(failure, 0);
+    }
+    return acquire();
+  }
+
+  /** Waits until the endpoints allow a claim, and returns the id of their cluster. */
+  String awaitId() {
+    context.checkOpen();
+    return cluster.awaitId(poll == null ? Purpose.TRY_LOCK : Purpose.WAIT, deadline, calls);
+  }
+
+  /** Returns a try-lock with a new request id, for {@link #receive}. */
+  ClaimRequest prepare(String clusterId) {
+    cancels.restart();
+    return new ClaimRequest(acquisition, clusterId, resource, deadline);
+  }
+
+  /** Returns the lease of a request. After a failure, it cancels the claim. */
+  Claim receive(ClaimRequest request) {
+    try {
+      return request.receive(isInterrupted);
+    } catch (RuntimeException | Error e) {
+      hasMetCancel = cancels.hasSeenCancel();
+      List<Cancellation> pending = request.withdraw().stream().toList();
+      if (request.isRefused() || request.isGranted() && !(e instanceof UnavailableException)) {
+        acquisition.awaitCancellations(pending); // So no attempt is granted later.
+      }
+      cancels.restart();
+      throw e;
+    }
+  }
+
+  @Override
+  public void close() {
+    cancels.close();
   }
 
   /** Logs once for each lease of this client that has kept this waiter waiting for long. */
@@ -102,6 +127,15 @@ final class Claimant {
     }
   }
 
+  private void warnIfUnderLock() {
+    if (HeldLeases.runsUnderLock(resource)) {
+      String problem = "leases are not reentrant, so its acquire waits until that lease ends";
+      Log.write(
+          Level.WARNING,
+          "this process runs under `leasehold lock` for " + Json.quote(resource) + "; " + problem);
+    }
+  }
+
   /** Returns the valid leases of this client on the resource, except slots beside a slot. */
   private List<Claim> rivals() {
     return context.own.on(resource).stream()
@@ -114,6 +148,14 @@ final class Claimant {
   }
 
   /** Returns if a new claim may succeed, and throws otherwise. */
+  private void onFailure(LeaseholdException e, long waitLeftAtStart) {
+    if (!(e instanceof HeldException held)) {
+      prepareRetry(e);
+    } else if (waitLeftAtStart <= WAIT_MAX) {
+      onHeld(held);
+    }
+  }
+
   private void prepareRetry(LeaseholdException e) {
     long ttlMax = Long.parseLong(e.metadata().getOrDefault("ttl_max_ms", "0")) * Clock.MILLISECOND;
     if (e.reason().equals("ENDED") || e.reason().equals("REQUEST_REUSED")) {
@@ -128,16 +170,16 @@ final class Claimant {
       }
     } else if (e.reason().equals("GRACE_PERIOD") && waitLeft() > 0) {
       calls.sleep(min(waitLeft(), Clock.SECOND));
-    } else if (options.ttl() == 0 && ttlMax > 0 && ttlMax < ttl) {
-      ttl = ttlMax;
-      poll = poll == null ? null : new Poll(ttl, cluster.timeout);
+    } else if (options.ttl() == 0 && ttlMax > 0 && ttlMax < acquisition.ttl) {
+      acquisition.ttl = ttlMax;
+      poll = poll == null ? null : new Poll(ttlMax, cluster.timeout);
     } else {
       throw e;
     }
   }
 
   /** Returns if the holder may have been a claim of this client that has ended since. */
-  private void onHeld(HeldException held, Tracker cancels) {
+  private void onHeld(HeldException held) {
     var refusal = new Refusal(context.own, resource, options, held);
     if (held.reason().equals("WAIT_OVER")) {
       refusal.addState(readState());
@@ -176,16 +218,15 @@ final class Claimant {
   }
 
   /** Tries to get a lease from the client's cluster, and from its successor after a restore. */
-  private Claim claim(Tracker cancels) {
+  private Claim claim() {
     while (true) {
-      context.checkOpen();
-      String clusterId =
-          cluster.awaitId(poll == null ? Purpose.TRY_LOCK : Purpose.WAIT, deadline, calls);
-      var bytes = new byte[16];
-      RANDOM.nextBytes(bytes);
+      ClaimRequest request = prepare(awaitId());
+      if (poll != null) {
+        boolean mayBeFree = cancels.isAlone() && rivals().isEmpty();
+        request.waitFor(min(waitLeft(), WAIT_MAX), poll, mayBeFree);
+      }
       try {
-        return claim(
-            new Key(clusterId, resource, Base64.getEncoder().encodeToString(bytes)), cancels);
+        return receive(request);
       } catch (LeaseholdException e) {
         if (!e.reason().equals("OTHER_CLUSTER")) {
           throw e;
@@ -193,99 +234,5 @@ final class Claimant {
         cluster.pauseAfterConflict(e.getMessage(), deadline, calls);
       }
     }
-  }
-
-  /** Tries to get a lease with one request id. After a failure, it cancels the claim. */
-  private Claim claim(Key key, Tracker cancels) {
-    var waitEnd = new Deadline(min(waitLeft(), WAIT_MAX));
-    Call call =
-        new Call(cluster, key.clusterId(), "Acquire", () -> request(key, waitEnd), deadline)
-            .polling(poll);
-    cancels.restart();
-    long token = 0;
-    try {
-      var claim = new Claim(context, key, options, calls.await(call).orThrow(), isInterrupted);
-      token = claim.token;
-      refresh(claim);
-      context.renewer.add(claim);
-      return claim;
-    } catch (RuntimeException | Error e) {
-      hasMetCancel = cancels.hasSeenCancel();
-      withdraw(key, token, call, e);
-      cancels.restart();
-      throw e;
-    }
-  }
-
-  /** Cancels a failed claim, if it may exist. {@code token} is 0 unless its grant has arrived. */
-  private void withdraw(Key key, long token, Call call, Throwable error) {
-    Failure failure = call.outcome.join().failure();
-    long delay = max(options.lockDelay(), options.holdAtLeast());
-    if (failure != null && NO_CLAIM.contains(failure.reason())) {
-      String why = failure.metadata().getOrDefault("why", "");
-      if (why.equals("expired") || why.equals("forced")) {
-        context.own.block(resource, 0, delay, OwnClaims.UNUSED_GRANT);
-      }
-    } else if (call.unsettled() > 0) {
-      boolean isRefused =
-          failure != null && failure != Failure.CLOSED && failure.kind() == Kind.REFUSAL;
-      var cancellation =
-          context.canceller.cancel(
-              key,
-              true,
-              false,
-              token == 0 && delay > 0 && !isRefused,
-              result -> {
-                // A claim that was refused has never had a grant, and neither has one that is
-                // absent.
-                if (!isRefused && result.mayLeaveDelay()) {
-                  context.own.block(resource, token, delay, OwnClaims.UNUSED_GRANT);
-                }
-              });
-      if (isRefused || failure == null && !(error instanceof UnavailableException)) {
-        acquisition.awaitCancellations(List.of(cancellation)); // So no attempt is granted later.
-      }
-    }
-  }
-
-  private Json request(Key key, Deadline waitEnd) {
-    String kind = options.isShared() ? "SHARED" : options.slots() > 0 ? "SLOT" : "EXCLUSIVE";
-    return new Json()
-        .set("resource", resource)
-        .set("holder", acquisition.holder)
-        .set("requestId", key.requestId())
-        .set("kind", "LEASE_KIND_" + kind)
-        .set("slots", options.slots())
-        .set("note", options.note())
-        .setDuration("ttl", ttl)
-        .setDuration("wait", poll == null ? 0 : max(waitEnd.left(), Clock.MILLISECOND))
-        .setDuration("lockDelay", options.lockDelay())
-        .setDuration("holdAtLeast", options.holdAtLeast());
-  }
-
-  /** Renews a new lease that has less than half of its ttl left, for example after a wait. */
-  private void refresh(Claim claim) {
-    Json request = new Json().set("requestIds", List.of(claim.requestId));
-    for (long least = claim.ttl / 2; !claim.isRevoked(); least = claim.noticePeriod) {
-      if (claim.validUntil() - Clock.now() > least) {
-        return;
-      } else if (deadline.isOver()) {
-        break;
-      }
-      Outcome renewal =
-          calls
-              .await(new Call(cluster, claim.clusterId, "Renew", () -> request, deadline))
-              .orThrow();
-      Json result = renewal.response().messages("results").stream().findAny().orElseGet(Json::new);
-      Failure failure = Renewer.failureOf(result, renewal.endpoint());
-      Json lease = result.message("claim").message("lease");
-      if (failure != null) {
-        throw failure.toException();
-      } else if (lease.number("token") != claim.token) {
-        break;
-      }
-      claim.extend(renewal.sent(), lease);
-    }
-    throw new LeaseholdException("ENDED", "the grant was revoked or replaced", Map.of());
   }
 }

@@ -1,12 +1,11 @@
 package leasehold.client;
 
-import java.util.ArrayList;
 import java.util.List;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicLong;
-import java.util.function.Supplier;
+import java.util.function.Function;
 import leasehold.client.Failure.Kind;
 import leasehold.client.Identity.Purpose;
 
@@ -41,37 +40,25 @@ final class ClientContext {
     }
   }
 
+  /** See {@link Batcher#together}. */
+  void together(Runnable task) {
+    cluster.transport.batcher.together(task);
+  }
+
   /** Returns the response of a read. An interrupt or {@link #close} ends it. */
   Json read(String method, Json request) {
-    return read(method, request, new Deadline(cluster.timeout), CallRunner.interruptible());
+    var deadline = new Deadline(cluster.timeout);
+    Function<String, Call> call = id -> new Call(cluster, id, method, () -> request, deadline);
+    return read(deadline, CallRunner.interruptible(), call).response();
   }
 
-  /** See {@link Leasehold#list}. It calls {@code deadline} for each page. */
-  List<ResourceStatus> list(String prefix, Supplier<Deadline> deadline, CallRunner runner) {
-    var resources = new ArrayList<ResourceStatus>();
-    String next = "";
-    do {
-      Json request = new Json().set("prefix", prefix).set("pageSize", 1_000);
-      Json page = read("List", request.set("pageToken", next), deadline.get(), runner);
-      page.messages("resources").forEach(state -> resources.add(Results.status(state)));
-      next = page.text("nextPageToken");
-    } while (!next.isEmpty());
-    return List.copyOf(resources);
-  }
-
-  private Json read(String method, Json request, Deadline deadline, CallRunner runner) {
+  /** Runs the call for the cluster's id, and throws its failure. {@link #close} ends it. */
+  Outcome read(Deadline deadline, CallRunner runner, Function<String, Call> callForId) {
     Runnable end = runner::abort;
     readers.add(end);
     try {
       checkOpen();
-      return cluster
-          .run(
-              Purpose.READ,
-              deadline,
-              runner,
-              id -> new Call(cluster, id, method, () -> request, deadline))
-          .orThrow()
-          .response();
+      return cluster.run(Purpose.READ, deadline, runner, callForId).orThrow();
     } finally {
       readers.remove(end);
     }

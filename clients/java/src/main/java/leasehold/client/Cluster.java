@@ -49,6 +49,10 @@ final class Cluster {
   private volatile CompletableFuture<Void> nextResult = new CompletableFuture<>();
   private volatile boolean isClosed;
   private Status leader;
+
+  /** The node id in the last leader hint. */
+  private volatile String hintedId = "";
+
   private long warnedAt = System.nanoTime() - WARNING_INTERVAL;
 
   static Cluster of(Service service, ClientConfig config) {
@@ -64,7 +68,7 @@ final class Cluster {
     this.service = service;
     this.addresses = addresses;
     this.timeout = timeout;
-    transport = new Transport(credentials);
+    transport = new Transport(credentials, this::followLeader);
     threads = transport.threads;
     identity = new Identity(service, id, timeout);
     survey = new Survey(service, addresses, transport, timeout, this::onSurveyResult);
@@ -103,6 +107,7 @@ final class Cluster {
 
   /** Learns from an attempt that expected this id, and had no definite response. */
   void recordFault(Endpoint endpoint, String id, Failure fault) {
+    endpoint.failedAt = System.nanoTime();
     if (fault.kind() == Failure.Kind.SILENCE) {
       transport.connections.discard(endpoint);
     }
@@ -190,6 +195,29 @@ final class Cluster {
       nextResult = new CompletableFuture<>();
     }
     result.complete(null);
+  }
+
+  /**
+   * Follows a leader hint, unless that node has failed since it last answered a survey. Otherwise
+   * each call would return to a leader that is silent only for this client.
+   */
+  private void followLeader(String nodeId) {
+    if (isSingleIp) {
+      return;
+    }
+    boolean isNews = !nodeId.equals(hintedId);
+    hintedId = nodeId;
+    for (Status status : survey.statuses()) {
+      if (status.nodeId().equals(nodeId)
+          && status.id().equals(identity.id())
+          && status.at() - status.endpoint().failedAt > 0) {
+        preferred = status.endpoint();
+        return;
+      }
+    }
+    if (isNews) {
+      survey.startAfter(0); // The new leader may have been down at the last survey.
+    }
   }
 
   /** Calls prefer the leader, because a forwarded call takes a quarter longer. */

@@ -31,16 +31,20 @@ final class Connection {
   private static final Pattern STATUS_LINE = Pattern.compile("HTTP/1\\.[01] [0-9]{3}( .*)?");
   private static final int LINE_MAX = 16 << 10;
   private static final int BUFFER_BYTES = 8 << 10;
+  private static final int PIECE_BYTES_MAX = 64 << 10;
   private static final long UNTIL_CLOSE = -1;
   private static final long CHUNKED = -2;
 
   final Endpoint endpoint;
 
-  /** The TLS files of this connection. Without TLS, the object is not used. */
+  /** The TLS files of this connection. It is null without TLS. */
   final SSLContext tls;
 
   /** The {@link System#nanoTime} at which the last response ended. */
   long idleSince;
+
+  /** The node id from the header "leasehold-leader-id" of the last response, or "". */
+  String leaderId = "";
 
   private final SocketChannel channel = SocketChannel.open();
   private InputStream input;
@@ -63,9 +67,9 @@ final class Connection {
   }
 
   /** Prepares the connection for requests, after {@link #connect}. */
-  void open(boolean usesTls) throws IOException {
+  void open() throws IOException {
     Socket socket =
-        usesTls ? Tls.shakeHands(tls, channel.socket(), endpoint.address) : channel.socket();
+        tls == null ? channel.socket() : Tls.shakeHands(tls, channel.socket(), endpoint.address);
     input = new BufferedInputStream(socket.getInputStream(), BUFFER_BYTES);
     output = socket.getOutputStream();
   }
@@ -135,10 +139,12 @@ final class Connection {
     }
     long length = UNTIL_CLOSE;
     boolean isChunked = false;
+    leaderId = "";
     staysOpen = first.startsWith("HTTP/1.1");
     for (String line; !(line = readLine().toLowerCase(Locale.ROOT)).isEmpty(); ) {
       String value = line.substring(line.indexOf(':') + 1);
       length = line.startsWith("content-length:") ? parseLength(value, 10) : length;
+      leaderId = line.startsWith("leasehold-leader-id:") ? value.strip() : leaderId;
       isChunked |= line.startsWith("transfer-encoding:") && value.contains("chunked");
       staysOpen &= !(line.startsWith("connection:") && value.contains("close"));
     }
@@ -150,7 +156,7 @@ final class Connection {
 
   private void read(long length, Consumer<byte[]> receiver) throws IOException {
     long left = length == UNTIL_CLOSE ? Long.MAX_VALUE : length;
-    var buffer = new byte[(int) Math.min(left, BUFFER_BYTES)];
+    var buffer = new byte[(int) Math.min(left, PIECE_BYTES_MAX)];
     for (int count; left > 0; left -= count) {
       count = input.read(buffer, 0, (int) Math.min(left, buffer.length));
       if (count < 0 && length == UNTIL_CLOSE) {

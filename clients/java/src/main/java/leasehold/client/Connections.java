@@ -27,9 +27,10 @@ final class Connections {
 
   private SSLContext latest;
 
-  /** The last TLS files that got a response; null before the first response. */
+  /** The last TLS files that got a response; null before that, and without TLS. */
   private SSLContext proven;
 
+  private boolean hasResponded;
   private boolean hasWarned;
   private long failedAt = System.nanoTime() - FALLBACK;
   private long discardedAt = System.nanoTime() - DISCARD_INTERVAL;
@@ -69,11 +70,12 @@ final class Connections {
   }
 
   synchronized boolean hasResponded() {
-    return proven != null;
+    return hasResponded;
   }
 
   synchronized void recordResponse(Connection connection) {
     if (connection.tls == latest) {
+      hasResponded = true;
       proven = latest;
     }
   }

@@ -48,7 +48,9 @@ final class Credentials {
     return !ca.isEmpty();
   }
 
-  /** Returns the same object until the files change. */
+  /**
+   * Returns the same object until the files change. It is null without TLS, whose setup is slow.
+   */
   SSLContext tls() {
     return tls;
   }
@@ -97,7 +99,7 @@ final class Credentials {
             read("LEASEHOLD_CA", ca),
             read("LEASEHOLD_CERT", certificate),
             read("LEASEHOLD_KEY", key));
-    if (!contents.equals(tlsContents)) {
+    if (usesTls() && !contents.equals(tlsContents)) {
       tls =
           Tls.context(
               pem("LEASEHOLD_CA", ca, contents.get(0)),

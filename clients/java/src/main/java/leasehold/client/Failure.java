@@ -41,6 +41,9 @@ record Failure(
           "canceled 1 unknown 2 deadline_exceeded 4 internal 13 unavailable 14 data_loss 15"
               .split(" "));
 
+  /** These faults are known by name, because the result of a write in a batch has no retryAfter. */
+  private static final Set<String> LIMITS = Set.of("QUEUE_FULL", "TOO_MANY_REQUESTS");
+
   private static final Set<String> REJECTIONS =
       Set.of("NOT_AUTHENTICATED", "OTHER_CLUSTER", "WRONG_DATABASE");
 
@@ -54,6 +57,10 @@ record Failure(
 
   static Failure unreachable(String message) {
     return notApplied(Kind.FAULT, "UNREACHABLE", message);
+  }
+
+  static Failure noThread(Endpoint endpoint) {
+    return unreachable("this process cannot start a thread for a request to " + endpoint);
   }
 
   static Failure silence(Endpoint endpoint, long waited) {
@@ -81,6 +88,7 @@ record Failure(
     // A grace period can last for hours, so only an acquire that waits retries it.
     boolean isFault =
         FAULT_CODES.contains(code)
+            || LIMITS.contains(reason)
             || !mayBeApplied && retryAfter > 0 && !reason.equals("GRACE_PERIOD");
     Kind kind = REJECTIONS.contains(reason) ? Kind.REJECTION : isFault ? Kind.FAULT : Kind.REFUSAL;
     if (kind != Kind.REFUSAL) {
@@ -100,6 +108,15 @@ record Failure(
   /** Returns whether a server belongs to another cluster or database than the call expects. */
   boolean isConflict() {
     return is("OTHER_CLUSTER") || is("WRONG_DATABASE");
+  }
+
+  /** Returns whether the resource is not free. */
+  boolean isHeld() {
+    return kind == Kind.REFUSAL && (is("HELD") || is("IN_LOCK_DELAY"));
+  }
+
+  Failure asMaybeApplied() {
+    return new Failure(kind, reason, message, metadata, true, retryAfter);
   }
 
   boolean isStaleToken() {

@@ -89,6 +89,9 @@ public final class FencedStore {
    * Applies up to 1,000 mutations atomically, and returns the new version of the changed keys.
    * Without mutations, it only makes the store refuse smaller tokens.
    *
+   * <p>Concurrent writes under one lease share a request. If its response is lost, the outcome of
+   * all but the last can stay unknown.
+   *
    * <p>After {@link UnavailableException} or the reason {@code CLOSED}, the write may have been
    * applied, or may still be. But it never undoes a later write. After every other exception, the
    * data is unchanged.
@@ -101,20 +104,7 @@ public final class FencedStore {
     if (lease == null) {
       return sendUnnumbered(changes, unsettled -> unsettled == 0);
     }
-    long calledAt = System.nanoTime();
-    lease.writing.lock();
-    try {
-      lease.check();
-      Deadline deadline = calls.deadlineAfterTurn(calledAt, lease.writeFailedAt);
-      Supplier<Json> request = request(changes, ++lease.sequence);
-      Result result = run(() -> calls.write(request, deadline, unsettled -> lease.claim.isValid()));
-      if (result.outcome().failure() != null && result.outcome().failure().isFault()) {
-        lease.writeFailedAt = System.nanoTime();
-      }
-      return revisionOf(result);
-    } finally {
-      lease.writing.unlock();
-    }
+    return revisionOf(lease.writer.send(calls, changes));
   }
 
   /**
@@ -139,11 +129,8 @@ public final class FencedStore {
   }
 
   private long sendUnnumbered(List<Json> changes, IntPredicate mayRetry) {
-    return revisionOf(run(() -> unnumbered.send(grant.get(), request(changes, 0), mayRetry)));
-  }
-
-  private Supplier<Json> request(List<Json> changes, long sequence) {
-    return () -> scope().set("sequence", sequence).set("mutations", changes);
+    Supplier<Json> request = () -> scope().set("mutations", changes);
+    return revisionOf(run(() -> unnumbered.send(grant.get(), request, mayRetry)));
   }
 
   private <T> T run(Supplier<T> call) {
@@ -164,8 +151,7 @@ public final class FencedStore {
     } else if (failure.isStaleToken() && lease != null) {
       lease.claim.loseToStorage("the store", failure);
     }
-    // These two refusals use up the sequence number, so all attempts get the same response.
-    boolean isCertain = failure.is("VERSION_MISMATCH") || failure.is("VALUE_TOO_LARGE");
+    boolean isCertain = WriteBatch.hasUsedSequence(result.outcome());
     if (result.unsettled() > 0 && !failure.isFault() && !isCertain && !failure.is("CLOSED")) {
       failure = Failure.unknown(Kind.FAULT, "a write may have been applied: " + failure.message());
     } else if (result.unsettled() == 0 && (failure.isFault() || failure.isStaleToken())) {

@@ -42,6 +42,16 @@ record Json(JsonObject fields) {
     return this;
   }
 
+  /** Sets a string, unless it is empty. */
+  Json setText(String name, String text) {
+    return text.isEmpty() ? this : set(name, text);
+  }
+
+  Json remove(String name) {
+    fields.remove(name);
+    return this;
+  }
+
   /** Sets a duration, unless it is 0. */
   Json setDuration(String name, long nanos) {
     return nanos == 0 ? this : set(name, BigDecimal.valueOf(nanos, 9).toPlainString() + "s");
@@ -84,6 +94,25 @@ record Json(JsonObject fields) {
     var map = new HashMap<String, String>();
     fields.keySet().forEach(name -> map.put(name, text(name)));
     return Map.copyOf(map);
+  }
+
+  /** Returns an upper bound for the length of {@link #toBytes}. The message must have no list. */
+  long bytesAtMost() {
+    long bytes = 3; // The braces, and a comma after the message.
+    for (var field : fields.entrySet()) {
+      bytes += field.getKey().length() + 6; // Four quotes, a colon and a comma.
+      JsonElement value = field.getValue();
+      if (value.isJsonObject()) {
+        bytes += new Json(value.getAsJsonObject()).bytesAtMost();
+        continue;
+      }
+      String text = value.getAsString();
+      for (int at = 0; at < text.length(); at++) {
+        char unit = text.charAt(at);
+        bytes += unit >= ' ' && unit <= '~' && unit != '"' && unit != '\\' ? 1 : 6;
+      }
+    }
+    return bytes;
   }
 
   byte[] toBytes() {

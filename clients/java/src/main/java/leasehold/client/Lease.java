@@ -13,8 +13,6 @@ import java.util.concurrent.ExecutionException;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
 import java.util.concurrent.atomic.AtomicLong;
-import java.util.concurrent.locks.Lock;
-import java.util.concurrent.locks.ReentrantLock;
 import java.util.function.Consumer;
 import leasehold.client.Canceller.Cancellation;
 import leasehold.client.Claim.Ending;
@@ -32,15 +30,7 @@ import leasehold.client.Claim.Ending;
  */
 public final class Lease implements AutoCloseable {
   final Claim claim;
-
-  /** Held during a fenced write. It guards the next two fields. */
-  final Lock writing = new ReentrantLock(true);
-
-  /** The sequence number of the last fenced write. */
-  long sequence;
-
-  /** The {@link System#nanoTime} at which the last fault has ended a fenced write. */
-  long writeFailedAt = System.nanoTime();
+  final NumberedWriter writer = new NumberedWriter(this);
 
   private final ClientContext context;
   private final Threads threads;

@@ -11,12 +11,12 @@ import leasehold.client.Claim.Ending;
 /** The leases of {@link LeaseRequest#acquireAll}. It is thread-safe. */
 public final class LeaseSet implements AutoCloseable {
   private final List<Lease> leases;
-  private final long timeout;
+  private final ClientContext context;
   private volatile boolean isEnded;
 
-  LeaseSet(List<Lease> leases, long timeout) {
+  LeaseSet(List<Lease> leases, ClientContext context) {
     this.leases = leases;
-    this.timeout = timeout;
+    this.context = context;
   }
 
   /** Returns the leases, in byte order of their resources. */
@@ -94,10 +94,10 @@ public final class LeaseSet implements AutoCloseable {
   /** The leases end concurrently, so that they share one timeout. A loss is thrown first. */
   private void end(List<Lease> open, Ending how, ObjLongConsumer<Lease> awaitEnd) {
     isEnded = true;
-    var deadline = new Deadline(timeout);
+    var deadline = new Deadline(context.cluster.timeout);
     // This reads the clock, because a notice of any lease counts for all.
     open.forEach(Lease::shouldStop);
-    open.forEach(lease -> lease.claim.end(how));
+    context.together(() -> open.forEach(lease -> lease.claim.end(how)));
     LeaseholdException first = null;
     for (Lease lease : open) {
       try {

@@ -84,16 +84,17 @@ public final class Leasehold implements AutoCloseable {
   }
 
   /**
-   * Returns the resources in use whose names start with the prefix, in byte order. It reads 1,000
-   * at a time, so a longer list is not a snapshot. It needs the permission {@code inspect}.
+   * Returns the resources in use whose names start with the prefix, in byte order. It reads up to
+   * 10,000 at a time, so a longer list is not a snapshot. It needs the permission {@code inspect}.
    *
    * @throws UnavailableException without a definite response
    * @throws CancellationException if the thread is interrupted
    */
   public List<ResourceStatus> list(String prefix) {
     Checks.text("the prefix", prefix, 0, 256);
-    return context.list(
-        prefix, () -> new Deadline(context.cluster.timeout), CallRunner.interruptible());
+    long timeout = context.cluster.timeout;
+    return new Listing(context, () -> new Deadline(timeout), CallRunner.interruptible())
+        .read(prefix);
   }
 
   /**
@@ -155,7 +156,7 @@ public final class Leasehold implements AutoCloseable {
       List<Claim> claims = acquisition.acquireAll(resources);
       grants.addAndGet(claims.size());
       var leases = claims.stream().map(claim -> new Lease(context, claim)).toList();
-      return new LeaseSet(leases, context.cluster.timeout);
+      return new LeaseSet(leases, context);
     } finally {
       waitTime.updateAndGet(total -> total.plusNanos(System.nanoTime() - began));
       context.acquisitions.remove(acquisition);

@@ -42,14 +42,6 @@ final class Results {
     return holder(lease, lease.flag("isRevoked"));
   }
 
-  static ResourceStatus status(Json state) {
-    return new StatusRecord(
-        state.text("resource"),
-        state.has("lease") ? Optional.of(holder(state.message("lease"))) : Optional.empty(),
-        (int) state.number("holderCount"),
-        (int) state.number("queueLength"));
-  }
-
   static Entry entry(Json entry) {
     return new EntryRecord(
         entry.text("key"), entry.text("value"), entry.number("version"), entry.number("token"));

@@ -1,7 +1,6 @@
 package leasehold.client;
 
 import java.util.function.Supplier;
-import leasehold.client.Transport.Request;
 
 /** The two kinds of servers. Nodes share a cluster id, and stores share a database id. */
 enum Service {
@@ -24,6 +23,10 @@ enum Service {
     this.path = path;
     this.group = group;
     this.conflict = conflict;
+  }
+
+  String path(String method) {
+    return path + method;
   }
 
   /** Returns a request that only the servers with this id accept. */

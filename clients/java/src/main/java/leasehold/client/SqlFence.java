@@ -110,7 +110,7 @@ final class SqlFence {
       List<ResourceStatus> resources;
       try {
         // A stop notice interrupts the thread, but the work may still save its state.
-        resources = context.list(prefix, () -> deadline, CallRunner.uninterruptible());
+        resources = new Listing(context, () -> deadline, CallRunner.uninterruptible()).read(prefix);
       } catch (LeaseholdException e) {
         warning = "the marks of " + Json.quote(prefix) + " were not pruned: " + e.getMessage();
         if (!e.reason().equals("NOT_ALLOWED")) {

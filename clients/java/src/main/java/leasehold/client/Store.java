@@ -38,8 +38,8 @@ public final class Store implements AutoCloseable {
   }
 
   /**
-   * Returns the handle for the keys of a lease. The client numbers the writes of a lease and sends
-   * one at a time, so a retry is never applied twice.
+   * Returns the handle for the keys of a lease. The client numbers the writes of a lease, so a
+   * retry is never applied twice. Concurrent writes share a request, and keep their order.
    *
    * <p>If the store refuses the token, the lease is lost. The resource stays reserved until you end
    * the lease or its validity runs out, because other threads may still work.

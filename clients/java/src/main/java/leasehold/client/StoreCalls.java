@@ -7,6 +7,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.function.Function;
 import java.util.function.IntPredicate;
 import java.util.function.Supplier;
 import leasehold.client.Failure.Kind;
@@ -81,7 +82,7 @@ final class StoreCalls {
 
   /** {@code mayRetry} gets the number of attempts that may have had an effect. */
   Result write(Supplier<Json> request, Deadline deadline, IntPredicate mayRetry) {
-    return send("Write", request, deadline, CallRunner.uninterruptible(), mayRetry);
+    return send(requestFor("Write", request), deadline, CallRunner.uninterruptible(), mayRetry);
   }
 
   /**
@@ -148,16 +149,22 @@ final class StoreCalls {
   }
 
   private Json read(String method, Supplier<Json> request, Deadline deadline, CallRunner runner) {
-    return send(method, request, deadline, runner, unsettled -> true)
+    return send(requestFor(method, request), deadline, runner, unsettled -> true)
         .outcome()
         .orThrow()
         .response();
   }
 
-  /** After a restore, the call goes on with the new database. Its floor refuses the old tokens. */
-  private Result send(
-      String method,
-      Supplier<Json> request,
+  private static Function<String, Request> requestFor(String method, Supplier<Json> message) {
+    return id -> Service.STORES.request(method, id, message);
+  }
+
+  /**
+   * Sends the request for the id of the stores' database. After a restore, the call goes on with
+   * the new database. Its floor refuses the old tokens.
+   */
+  Result send(
+      Function<String, Request> request,
       Deadline deadline,
       CallRunner runner,
       IntPredicate mayRetry) {
@@ -167,7 +174,7 @@ final class StoreCalls {
       while (true) {
         int earlier = unsettled;
         String id = cluster.awaitId(Purpose.READ, deadline, runner);
-        Call call = new Call(cluster, id, method, request, deadline);
+        Call call = new Call(cluster, id, request.apply(id), deadline);
         Outcome outcome = runner.await(call.retryingIf(open -> mayRetry.test(earlier + open)));
         unsettled += call.unsettled();
         if (outcome.failure() == null || !outcome.failure().isConflict()) {

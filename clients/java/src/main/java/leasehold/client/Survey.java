@@ -24,12 +24,19 @@ final class Survey {
    *
    * @param endpoint null for such a name
    * @param id "" if there is a failure
+   * @param nodeId "" unless a node has responded
    * @param at the {@link System#nanoTime} at which the status was known to be true
    */
   record Status(
-      Endpoint endpoint, String id, int members, boolean isLeader, Failure failure, long at) {
+      Endpoint endpoint,
+      String id,
+      String nodeId,
+      int members,
+      boolean isLeader,
+      Failure failure,
+      long at) {
     Status(Endpoint endpoint, Failure failure, long at) {
-      this(endpoint, "", 0, false, failure, at);
+      this(endpoint, "", "", 0, false, failure, at);
     }
 
     boolean isSilent() {
@@ -161,7 +168,7 @@ final class Survey {
     for (Name name : names) {
       for (Target target : name.targets) {
         if (target.endpoint == endpoint && List.of("", id).contains(target.status.id)) {
-          target.status = new Status(endpoint, OTHER_ID, 0, false, null, System.nanoTime());
+          target.status = new Status(endpoint, OTHER_ID, "", 0, false, null, System.nanoTime());
           return true;
         }
       }
@@ -263,6 +270,7 @@ final class Survey {
     }
     boolean isLeader = status.text("role").equals("NODE_ROLE_LEADER");
     int members = status.messages("members").size();
-    return new Status(server, service.idIn(status), members, isLeader, null, askedAt);
+    return new Status(
+        server, service.idIn(status), status.text("nodeId"), members, isLeader, null, askedAt);
   }
 }

@@ -27,13 +27,12 @@ final class Tls {
 
   private Tls() {}
 
-  /** A null argument stands for a file that is not configured. */
+  /** The certificate and its key may be null. */
   static SSLContext context(Pem ca, Pem certificate, Pem key) {
     try {
       var keys = certificate == null ? null : new KeyManager[] {identity(certificate, key)};
       SSLContext context = SSLContext.getInstance("TLS");
-      // Without a CA, the context is not used. Null would load the system's CAs, which is slow.
-      context.init(keys, ca == null ? new TrustManager[0] : trust(ca), null);
+      context.init(keys, trust(ca), null);
       return context;
     } catch (GeneralSecurityException | IOException e) {
       throw new IllegalArgumentException("cannot use the TLS files: " + e, e);

@@ -8,12 +8,13 @@ import java.security.cert.CertificateException;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Set;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.function.Consumer;
 import java.util.function.Predicate;
-import java.util.function.Supplier;
 import leasehold.client.Failure.Kind;
 
-/** Sends single attempts over HTTP/JSON. Each blocks one of the client's threads. */
+/** Sends single attempts over HTTP/JSON. Each request blocks one of the client's threads. */
 final class Transport {
   private static final int BODY_MAX = 64 << 20;
 
@@ -23,42 +24,58 @@ final class Transport {
 
   /** A class of traffic. */
   enum Lane {
-    /** Each endpoint has a limit. */
+    /** Each endpoint has a limit. Acquires and Cancels may join a batch. */
     CALL,
+    /** The first attempt of a poll. It may join a batch, and is otherwise a NEW_WAIT. */
+    FIRST_WAIT,
     /** A poll that may need a new connection. These are paced. */
     NEW_WAIT,
     /** Renewals, surveys, watches and later polls never wait for other requests. */
     IMMEDIATE
   }
 
-  /**
-   * What an attempt sends.
-   *
-   * @param clusterId if it is not empty, only the nodes of this cluster accept the request
-   * @param message builds the message just before it is sent
-   */
-  record Request(String path, String clusterId, Supplier<Json> message) {}
-
   final Credentials credentials;
   final Threads threads = new Threads();
   final Connections connections = new Connections(threads);
+  final Batcher batcher = new Batcher(this);
 
+  private final Consumer<String> onLeaderHint;
   private final Set<Attempt> open = ConcurrentHashMap.newKeySet();
   private volatile boolean isClosed;
 
-  Transport(Credentials credentials) {
+  /** {@code onLeaderHint} gets the node id that a follower reports as its leader. */
+  Transport(Credentials credentials, Consumer<String> onLeaderHint) {
     this.credentials = credentials;
+    this.onLeaderHint = onLeaderHint;
   }
 
   /** Starts a unary call. The server's timeout is {@code limit}, and ours is 1 s longer. */
   Attempt post(Endpoint endpoint, Lane lane, Request request, long limit) {
-    var attempt = new Attempt(endpoint);
-    return start(attempt, lane, () -> send(attempt, request, limit, null));
+    Attempt attempt = register(endpoint);
+    Runnable task = () -> perform(attempt, request, limit, null);
+    if (lane == Lane.IMMEDIATE || attempt.outcome.isDone()) {
+      start(attempt, task);
+    } else if (lane == Lane.NEW_WAIT) {
+      poll(attempt, request, limit, false);
+    } else if (lane == Lane.FIRST_WAIT) {
+      startTimer(attempt, limit); // The timeout of its batch can be much longer.
+      batcher.add(new Batcher.Item(attempt, request, limit, true));
+    } else if (Batcher.accepts(request)) {
+      batcher.add(new Batcher.Item(attempt, request, limit, false));
+    } else {
+      endpoint.calls.submit(
+          attempt.outcome,
+          () -> {
+            start(attempt, task);
+            return attempt.outcome;
+          });
+    }
+    return attempt;
   }
 
   /** Starts a stream without a timeout. The receiver must not block, and returns false to stop. */
   Attempt stream(Endpoint endpoint, Request request, Predicate<Json> receiver) {
-    var attempt = new Attempt(endpoint);
+    Attempt attempt = register(endpoint);
     var envelopes =
         new Envelopes(
             message -> {
@@ -66,7 +83,8 @@ final class Transport {
                 attempt.abort();
               }
             });
-    return start(attempt, Lane.IMMEDIATE, () -> send(attempt, request, 0, envelopes));
+    start(attempt, () -> perform(attempt, request, 0, envelopes));
+    return attempt;
   }
 
   /** Ends all attempts and connections, and lets the threads end. */
@@ -77,56 +95,46 @@ final class Transport {
     threads.shutDown();
   }
 
-  private Attempt start(Attempt attempt, Lane lane, Supplier<Outcome> send) {
-    Runnable task =
+  /**
+   * Starts a poll that may need a new connection. With {@code mayBlock}, it may use this thread.
+   */
+  void poll(Attempt attempt, Request request, long limit, boolean mayBlock) {
+    attempt.setTimer(null);
+    // A poll that waits has no response, so its permit lasts as long as a slow handshake.
+    long handshake = credentials.usesTls() ? Clock.SECOND : Clock.SECOND / 20;
+    var turn = new CompletableFuture<Void>();
+    attempt.endpoint.newWaits.submit(
+        attempt.outcome,
         () -> {
-          attempt.startedAt = System.nanoTime();
-          attempt.isQueued = false;
-          try {
-            if (!attempt.outcome.isDone()) {
-              attempt.outcome.complete(send.get());
-            }
-          } catch (RuntimeException | Error e) {
-            attempt.fail(Failure.unknown(Kind.FAULT, attempt.endpoint + ": " + e));
-          }
-        };
-    open.add(attempt);
-    attempt.outcome.thenRun(() -> open.remove(attempt));
-    if (isClosed) {
-      attempt.abort();
-    } else if (lane == Lane.IMMEDIATE) {
-      run(attempt, task);
+          turn.complete(null);
+          return threads.within(handshake, attempt.outcome);
+        });
+    Runnable task = () -> perform(attempt, request, limit, null);
+    if (mayBlock && turn.isDone()) {
+      task.run();
     } else {
-      // A poll that waits has no response, so its permit lasts as long as a slow handshake.
-      long handshake = credentials.usesTls() ? Clock.SECOND : Clock.SECOND / 20;
-      (lane == Lane.CALL ? attempt.endpoint.calls : attempt.endpoint.newWaits)
-          .submit(
-              attempt.outcome,
-              () -> {
-                run(attempt, task);
-                return lane == Lane.CALL
-                    ? attempt.outcome
-                    : threads.within(handshake, attempt.outcome);
-              });
+      turn.thenRun(() -> start(attempt, task));
     }
-    return attempt;
   }
 
-  private void run(Attempt attempt, Runnable task) {
-    if (!attempt.outcome.isDone() && !threads.tryStart(task)) {
-      String message = "this process cannot start a thread for a request to " + attempt.endpoint;
-      attempt.fail(Failure.unreachable(message));
+  /** Completes an attempt on this thread. {@code stream} is null for a unary call. */
+  void perform(Attempt attempt, Request request, long limit, Envelopes stream) {
+    attempt.leaveQueue();
+    try {
+      if (!attempt.outcome.isDone()) {
+        attempt.complete(request.review().apply(send(attempt, request, limit, stream)));
+      }
+    } catch (RuntimeException | Error e) {
+      attempt.fail(Failure.unknown(Kind.FAULT, attempt.endpoint + ": " + e));
     }
   }
 
   /** Sends a request, and sends it again if the server refuses a token that was since rotated. */
-  private Outcome send(Attempt attempt, Request request, long limit, Envelopes stream) {
+  Outcome send(Attempt attempt, Request request, long limit, Envelopes stream) {
     credentials.reloadSoon(threads);
     String bearer = credentials.bearer();
     Outcome outcome = exchange(attempt, request, bearer, limit, stream);
-    if (outcome.failure() == null || outcome.failure().kind() == Kind.REFUSAL) {
-      attempt.endpoint.answeredAt = System.nanoTime();
-    } else if (outcome.failure().is("NOT_AUTHENTICATED")) {
+    if (outcome.failure() != null && outcome.failure().is("NOT_AUTHENTICATED")) {
       credentials.reload();
       if (!credentials.bearer().equals(bearer)) {
         return send(attempt, request, limit, stream);
@@ -135,7 +143,23 @@ final class Transport {
     return outcome;
   }
 
-  /** {@code stream} is null for a unary call. */
+  /** Returns a new attempt, which {@link #close} ends. */
+  private Attempt register(Endpoint endpoint) {
+    var attempt = new Attempt(endpoint);
+    open.add(attempt);
+    attempt.outcome.thenRun(() -> open.remove(attempt));
+    if (isClosed) {
+      attempt.abort();
+    }
+    return attempt;
+  }
+
+  private void start(Attempt attempt, Runnable task) {
+    if (!attempt.outcome.isDone() && !threads.tryStart(task)) {
+      attempt.fail(Failure.noThread(attempt.endpoint));
+    }
+  }
+
   private Outcome exchange(
       Attempt attempt, Request request, String bearer, long limit, Envelopes stream) {
     Endpoint endpoint = attempt.endpoint;
@@ -150,23 +174,29 @@ final class Transport {
         startTimer(attempt, limit);
         connection.connect();
         hasConnected = true;
-        connection.open(credentials.usesTls());
+        connection.open();
       }
       startTimer(attempt, limit);
-      byte[] message = request.message.get().toBytes();
+      byte[] message = request.body();
       long sent = Clock.now();
       isSent = true;
       int status =
           connection.post(
-              request.path,
+              request.path(),
               headers(request, bearer, limit, stream != null),
               stream == null ? message : Envelopes.wrap(message));
       connections.recordResponse(connection);
+      if (!connection.leaderId.isEmpty()) {
+        onLeaderHint.accept(connection.leaderId);
+      }
       boolean isStreaming = stream != null && status == 200;
       var body = new ByteArrayOutputStream();
       connection.readBody(isStreaming ? stream::add : piece -> collect(piece, body));
       if (attempt.detach()) {
         connections.put(connection);
+      }
+      if (status == 200 && request.protobuf() != null) {
+        return new Outcome(endpoint, sent, null, body.toByteArray(), null);
       }
       return decode(endpoint, sent, status, isStreaming ? "{}" : body.toString(UTF_8));
     } catch (IOException e) {
@@ -193,16 +223,17 @@ final class Transport {
 
   private static List<String> headers(
       Request request, String bearer, long limit, boolean isStream) {
+    String type = isStream ? "connect+json" : request.protobuf() == null ? "json" : "proto";
     var headers = new ArrayList<String>();
-    headers.add("Content-Type: application/" + (isStream ? "connect+json" : "json"));
+    headers.add("Content-Type: application/" + type);
     if (!isStream) {
       headers.add("Connect-Timeout-Ms: " + Math.max(limit / Clock.MILLISECOND, 1));
     }
     if (!bearer.isEmpty()) {
       headers.add("Authorization: Bearer " + bearer);
     }
-    if (!request.clusterId.isEmpty()) {
-      headers.add("Leasehold-Cluster-Id: " + request.clusterId);
+    if (!request.clusterId().isEmpty()) {
+      headers.add("Leasehold-Cluster-Id: " + request.clusterId());
     }
     return headers;
   }
@@ -218,7 +249,7 @@ final class Transport {
     try {
       Json body = Json.parse(text);
       if (status == 200) {
-        return new Outcome(endpoint, sent, body, null);
+        return new Outcome(endpoint, sent, body, null, null);
       } else if (body.has("code")) {
         return new Outcome(endpoint, Failure.decode(body, endpoint));
       }

@@ -22,6 +22,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.stream.IntStream;
 import leasehold.client.testing.LeaseholdExtension;
 import leasehold.client.testing.TestCluster;
 import org.junit.jupiter.api.Test;
@@ -329,6 +330,44 @@ class LeaseTest {
   }
 
   @Test
+  void listAndGetAgreeOnAHolder(TestCluster cluster, Leasehold client) {
+    LeaseRequest request = client.request("p\u00f6\u00f6l").slots(2).note("\u00e9".repeat(200));
+    Lease first = request.acquire();
+    request.acquire();
+    first.release();
+    cluster.revoke(first.resource());
+    Holder holder = client.get(first.resource()).get(0);
+    assertTrue(holder.slot() == 1 && holder.isRevoked());
+    assertEquals(
+        List.of(new Results.StatusRecord(first.resource(), Optional.of(holder), 1, 0)),
+        client.list("p\u00f6"));
+  }
+
+  @Test
+  void aListOfMoreThanOnePageHasEachResourceOnce(TestCluster cluster) {
+    // A page ends at 3 MiB.
+    List<String> names = IntStream.range(0, 3_200).mapToObj("%04d"::formatted).toList();
+    try (var client = new Leasehold(cluster.config().timeout(HOUR))) {
+      client.request(names).ttl(HOUR).note("x".repeat(1_024)).acquireAll();
+      assertEquals(names, client.list("").stream().map(ResourceStatus::resource).toList());
+      client.abandonAll();
+    }
+  }
+
+  @Test
+  void theFirstResultOfAnObserverDoesNotWaitForItsWatch(TestCluster cluster) throws Exception {
+    try (var proxy = new Proxy(cluster.environment().get("LEASEHOLD_ENDPOINTS"));
+        var client = new Leasehold(cluster.config().endpoints(proxy.address()));
+        Observer observer = client.observe("a")) {
+      proxy.drops = request -> request.contains("/Watch");
+      assertEquals(Optional.empty(), observer.next());
+      Lease lease = cluster.client().request("a").acquire();
+      proxy.drops = request -> false;
+      assertEquals(lease.token(), observer.next().orElseThrow().token());
+    }
+  }
+
+  @Test
   void closingAnObserverEndsItsWaitAndItsConnection(TestCluster cluster) throws Exception {
     try (var proxy = new Proxy(cluster.environment().get("LEASEHOLD_ENDPOINTS"));
         var client = new Leasehold(cluster.config().endpoints(proxy.address()))) {
@@ -336,6 +375,7 @@ class LeaseTest {
       assertEquals(Optional.empty(), observer.next());
       var next = new FutureTask<>(() -> assertThrows(LeaseholdException.class, observer::next));
       new Thread(next).start();
+      await(() -> proxy.count("Watch") > 0);
       int open = proxy.open.get();
       observer.close();
       assertEquals("CLOSED", next.get().reason());

@@ -7,6 +7,7 @@ import java.net.InetAddress;
 import java.net.ServerSocket;
 import java.net.Socket;
 import java.util.List;
+import java.util.Map;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.ExecutorService;
@@ -32,6 +33,7 @@ final class Proxy implements AutoCloseable {
   private final ServerSocket listener =
       new ServerSocket(0, 100, InetAddress.getByName("127.0.0.1"));
   private final List<Socket> clients = new CopyOnWriteArrayList<>();
+  private final List<String> paths = new CopyOnWriteArrayList<>();
   private final ExecutorService threads = Executors.newCachedThreadPool();
 
   Proxy(String first) throws IOException {
@@ -55,6 +57,20 @@ final class Proxy implements AutoCloseable {
     return "127.0.0.1:" + listener.getLocalPort();
   }
 
+  /** Returns the number of requests for a method that the server has got. */
+  long count(String method) {
+    return paths.stream().filter(path -> path.endsWith("/" + method)).count();
+  }
+
+  /** Returns a short response to a batch, in which the results at these indexes have failed. */
+  static String replaceResults(String response, String list, Map<Integer, Json> failures) {
+    Json body = Json.parse(response.substring(response.indexOf('{')));
+    List<Json> results = body.messages(list);
+    failures.forEach((at, failure) -> results.set(at, new Json().set("failed", failure)));
+    String text = body.set(list, results).toString();
+    return "HTTP/1.1 200 OK\r\nContent-Length: " + text.length() + "\r\n\r\n" + text;
+  }
+
   /** Returns when the clients' kernels have been told. */
   void closeConnections() throws IOException {
     for (Socket client : clients) {
@@ -73,8 +89,11 @@ final class Proxy implements AutoCloseable {
     try (server) {
       server.setTcpNoDelay(true);
       for (int count; (count = client.getInputStream().read(bytes)) > 0; ) {
-        if (drops.test(new String(bytes, 0, count, ISO_8859_1))) {
+        var request = new String(bytes, 0, count, ISO_8859_1);
+        if (drops.test(request)) {
           break;
+        } else if (request.startsWith("POST ")) {
+          paths.add(request.split(" ", 3)[1]);
         }
         server.getOutputStream().write(bytes, 0, count);
       }

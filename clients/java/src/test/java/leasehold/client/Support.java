@@ -8,6 +8,9 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import java.io.IOException;
 import java.time.Duration;
 import java.util.Map;
+import java.util.concurrent.Callable;
+import java.util.concurrent.Future;
+import java.util.concurrent.FutureTask;
 import java.util.function.BooleanSupplier;
 import org.junit.jupiter.api.function.Executable;
 
@@ -22,14 +25,24 @@ final class Support {
   private Support() {}
 
   /** The test's timeout ends the wait. */
-  static void await(BooleanSupplier condition) throws InterruptedException {
-    while (!condition.getAsBoolean()) {
-      Thread.sleep(10);
+  static void await(BooleanSupplier condition) {
+    try {
+      while (!condition.getAsBoolean()) {
+        Thread.sleep(10);
+      }
+    } catch (InterruptedException e) {
+      throw Threads.interrupted(e);
     }
   }
 
+  static <T> Future<T> inThread(Callable<T> work) {
+    var task = new FutureTask<>(work);
+    new Thread(task).start();
+    return task;
+  }
+
   /** Waits until a renewal has extended the lease. It fails if the lease is lost first. */
-  static void awaitRenewal(Lease lease) throws InterruptedException {
+  static void awaitRenewal(Lease lease) {
     long before = lease.claim.validUntil();
     await(() -> lease.claim.validUntil() > before || lease.shouldStop());
     assertTrue(!lease.shouldStop(), "the lease was not renewed");

@@ -23,6 +23,7 @@ import java.time.Duration;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.atomic.AtomicInteger;
+import java.util.regex.Pattern;
 import leasehold.client.testing.LeaseholdExtension;
 import leasehold.client.testing.TestCluster;
 import org.junit.jupiter.api.Test;
@@ -64,6 +65,42 @@ class TransportTest {
       assertTrue(cut.get() > 0);
       await(() -> proxy.open.get() == 0);
     }
+  }
+
+  /** Two proxies make one node look like a follower with the id 1, and a leader with the id 2. */
+  @Test
+  void callsFollowALeaderHintButNotToANodeThatHasFailed(TestCluster cluster) throws Exception {
+    String node = cluster.environment().get("LEASEHOLD_ENDPOINTS");
+    try (var follower = new Proxy(node);
+        var leader = new Proxy(node);
+        var client =
+            new Leasehold(cluster.config().endpoints(follower.address(), leader.address()))) {
+      follower.edit =
+          (n, it) -> asNode(1, it).replaceFirst("\r\n", "\r\nLeasehold-Leader-Id: 2\r\n");
+      // The follower is the first to answer, and so gets the first call.
+      leader.edit =
+          (n, it) -> {
+            await(() -> follower.count("Acquire") > 0);
+            return asNode(2, it);
+          };
+      await(() -> client.request("a").tryRun(lease -> {}) && leader.count("Cancel") > 5);
+      assertTrue(leader.count("Acquire") >= 5);
+
+      var dropped = new AtomicInteger();
+      leader.drops = request -> !request.contains("/Acquire") || dropped.incrementAndGet() > 0;
+      for (int count = 0; count < 20; count++) {
+        client.request("a").acquire().release();
+      }
+      assertTrue(dropped.get() > 0 && dropped.get() < 10, dropped.toString());
+    }
+  }
+
+  /** Edits a response to Status without changing its length. No node says that it leads. */
+  private static String asNode(int id, String response) {
+    return Pattern.compile("\"nodeId\": ?\"[0-9]+\"")
+        .matcher(response.replace("NODE_ROLE_LEADER", "NODE_ROLE_FUTURE"))
+        .replaceFirst(
+            old -> ("%-" + old.group().length() + "s").formatted("\"nodeId\":\"" + id + "\""));
   }
 
   @Test
@@ -137,7 +174,7 @@ class TransportTest {
       var connection =
           new Connection(new Endpoint(address, listener.getInetAddress(), new Threads()), null);
       connection.connect();
-      connection.open(false);
+      connection.open();
       try (Socket server = listener.accept()) {
         server.getOutputStream().write(response.getBytes(UTF_8));
         server.shutdownOutput();
