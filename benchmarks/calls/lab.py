@@ -2,6 +2,7 @@
 
 import itertools
 import os
+import statistics
 import time
 from contextlib import contextmanager
 from functools import cache, cached_property
@@ -46,21 +47,25 @@ class Lab:
 
     @contextmanager
     def timed(self):
-        """Records the seconds of the block, and the paths of its fsyncs."""
+        """Records the start and the end of the block, and its fsyncs."""
         with open(self.sync_log) as log:
             log.seek(0, os.SEEK_END)
             began = time.monotonic()
             yield
-            self.last_try = time.monotonic() - began, log.readlines()
+            self.last_try = began, time.monotonic(), log.readlines()
 
-    def measure(self, row):
-        """Makes one try. Returns its seconds, and the fsyncs of the row's store or else of the busiest node."""
+    def measure(self, row, packet_delay):
+        """Makes one try. Returns its seconds, and the fsyncs of the row's store or else the median of the nodes."""
         # The store starts before the row runs, because it refuses the leases that are older than its adoption.
         owners = [self.store(row.engine).files] if row.engine else [node.data for node in self.cluster.nodes]
         self.last_try = None
         row.run(self)
-        seconds, paths = self.last_try
-        return seconds, max(sum(path.startswith(str(owner)) for path in paths) for owner in owners)
+        began, ended, lines = self.last_try
+        # A call cannot wait for an fsync that begins before its request arrives, or after its response has left.
+        # Nor does it wait for the store's commit marker.
+        fsyncs = [line.rstrip().split(" ", 1) for line in lines if line.endswith("\n") and "commit-marker" not in line]
+        paths = [path for at, path in fsyncs if began + packet_delay < float(at) < ended - packet_delay]
+        return ended - began, statistics.median(sum(path.startswith(str(owner)) for path in paths) for owner in owners)
 
     @cached_property
     def postgres(self):

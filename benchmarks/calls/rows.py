@@ -16,7 +16,7 @@ class Row:
     run: Callable
     floor: int  # trips
     target: float
-    fsyncs: int | None = None  # the target, on the busiest node or in the store
+    fsyncs: int | None = None  # the target, on a node or in the store
     engine: str | None = None
     is_secure: bool = False
     is_headline: bool = False  # docs/performance.md shows it even if it meets its target

@@ -43,13 +43,13 @@ def rows_of(interface, options):
     return [row for row in table if re.search(options.rows, row.name) and interface not in row.without]
 
 
-def measure_row(lab, row, options):
+def measure_row(lab, row, delay, options):
     """Returns the seconds and the fsyncs. The first try only opens connections and starts servers."""
     try:
-        lab.measure(row)
+        lab.measure(row, delay.value)
         results, began = [], time.monotonic()
         while len(results) < options.tries and (len(results) < 2 or row.varies or time.monotonic() < began + ROW_TIME):
-            results.append(lab.measure(row))
+            results.append(lab.measure(row, delay.value))
     except Failure as failure:
         raise Failure(f"{lab.interface}, {row.name}: {failure}") from None
     seconds, fsyncs = zip(*results)
@@ -68,12 +68,12 @@ def measure_interface(interface, rows, options, barrier, alone):
         lab = Lab(stack, cluster, interface, options.drivers.get(interface), sync_log)
         barrier.wait()
         delay.value = options.round_trip / 2e3
-        delayed = [measure_row(lab, row, options) for row in rows]
+        delayed = [measure_row(lab, row, delay, options) for row in rows]
         log_progress(f"{interface} has made {len(rows)} calls with the delay")
         barrier.wait()
         delay.value = 0
         with alone:
-            direct = [measure_row(lab, row, options)[0] for row in rows]
+            direct = [measure_row(lab, row, delay, options)[0] for row in rows]
     trips = lambda slow, fast: (slow - fast) * 1e3 / options.round_trip
     return {row.name: tables.Result(trips(slow, fast), fsyncs, fast) for row, (slow, fsyncs), fast in zip(rows, delayed, direct)}
 
@@ -91,6 +91,8 @@ def measure_together(plan, options):
             raise Failure(f"the measurement of {', '.join(failed)} has failed")
         with contextlib.suppress(queue.Empty):
             results.update([finished.get(timeout=1)])
+    for process in processes:
+        process.join()
     return results
 
 

@@ -4,6 +4,9 @@ import dataclasses
 
 from report import digits, markdown
 
+# Only a busy machine, or a wrong floor, gives less than this fraction of a floor.
+NOISE = 0.7
+
 
 @dataclasses.dataclass
 class Result:
@@ -12,8 +15,8 @@ class Result:
     seconds: float  # without delayed packets
 
     def misses(self, row):
-        """Whether the trips miss their target, and whether the fsyncs do."""
-        return round(self.trips, 1) > row.target, row.fsyncs is not None and self.fsyncs > row.fsyncs
+        """Whether the trips miss their target, and whether the fsyncs do. Trips far below the floor prove nothing, so they miss it too."""
+        return not NOISE * row.floor <= round(self.trips, 1) <= row.target, row.fsyncs is not None and self.fsyncs > row.fsyncs
 
 
 @dataclasses.dataclass
@@ -72,5 +75,8 @@ def describe(groups, comparisons, is_complete):
     missed = sum(is_missed(*it) for it in measured) + sum(it.value > it.target for it in comparisons)
     shown = lambda rows, results: [row for row in rows if is_complete or row.is_headline or is_missed(row, results)]
     parts = [trips_table(shown(rows, results), results, is_complete) for rows, results in groups]
-    parts += [comparisons_table(comparisons), f"{total - missed} of {total} rows meet their targets. A figure that misses its target is bold."]
+    parts += [
+        comparisons_table(comparisons),
+        f"{total - missed} of {total} rows meet their targets. A bold figure misses its target, or is far below its floor because of noise.",
+    ]
     return "\n\n".join(filter(None, parts))

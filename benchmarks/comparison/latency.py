@@ -34,7 +34,7 @@ libc = ctypes.CDLL(None, use_errno=True)
 def enter(sync_log=None):
     """Moves this process, and its future children, into the slow environment. This cannot be undone.
 
-    Returns the packet delay, whose `value` can be changed. Each fsync appends the path of its file to the file `sync_log`.
+    Returns the packet delay, whose `value` can be changed. Each fsync appends its time and its path to the file `sync_log`.
     """
     if platform.machine() not in CALLS:
         raise Failure(f"the slow environment runs on {' and '.join(CALLS)}, not on {platform.machine()}")
@@ -98,7 +98,7 @@ def intercept_fsyncs():
 def log_fsync(notification, sync_log):
     thread, descriptor = struct.unpack_from("8xI20xQ", notification)
     with open(sync_log, "a") as log:
-        print(os.readlink(f"/proc/{thread}/fd/{descriptor}"), file=log)
+        print(time.monotonic(), os.readlink(f"/proc/{thread}/fd/{descriptor}"), file=log)
 
 
 def delay_events(tunnel, syncs, packet_delay, sync_log):

@@ -4,6 +4,7 @@ import asyncio
 import math
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import asynccontextmanager
 from time import perf_counter
 
 
@@ -45,9 +46,17 @@ async def run_tasks(lock):
 async def run_aetcd(address):
     from aetcd import Client
 
+    # `async with` on the lock itself would go on without it after 10 s.
+    @asynccontextmanager
+    async def locked(name):
+        await (lock := client.lock(name.encode())).acquire(timeout=None)
+        yield
+        if not await lock.release():
+            sys.exit(f"the lock {name} was lost")
+
     host, port = address.split(":")
     async with Client(host, int(port)) as client:
-        await run_tasks(lambda name: client.lock(name.encode()))
+        await run_tasks(locked)
 
 
 match sys.argv[1:]:
