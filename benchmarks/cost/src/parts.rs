@@ -129,6 +129,7 @@ fn acquire(number: u64) -> Acquire {
         ttl: LeaseTtl::from_ms(10_000).expect("a ttl"),
         wait: WaitLimit::NONE,
         caller: Caller::NODE,
+        predecessor: None,
         terms: Default::default(),
         principal: Default::default(),
         connection: Default::default(),

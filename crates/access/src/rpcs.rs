@@ -62,6 +62,7 @@ rpcs! {
         RENEW = "Renew" Nothing(OWNER);
         RELEASE = "Release" Nothing(OWNER);
         CANCEL = "Cancel" Nothing(OWNER);
+        BATCH = "Batch" Nothing("each item is checked like its unary call");
         SET_NOTE = "SetNote" OfClaim(Hold);
         GET = "Get" Resource(Inspect);
         LIST = "List" Prefix(Inspect);
@@ -101,6 +102,7 @@ rpcs! {
     "leasehold.store.v1.StoreService": {
         STORE_WRITE = "Write" Resource(Write);
         STORE_WRITE_STREAM = "WriteStream" AnyPermission; // Each write is checked like a Write.
+        STORE_WRITE_BATCH = "WriteBatch" AnyPermission; // Each write is checked like a Write.
         STORE_GET = "Get" Resource(Read);
         STORE_LIST = "List" Resource(Read);
         STORE_STATUS = "Status" AnyPermission;

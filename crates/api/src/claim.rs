@@ -218,5 +218,6 @@ pub fn event_to_wire(event: &Event) -> pb::Event {
         time: None,
         is_forced: matches!(event.kind, EventKind::Ended { why: EndReason::Forced, .. }),
         proof: None,
+        valid_for: None,
     }
 }

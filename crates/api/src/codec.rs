@@ -107,7 +107,7 @@ impl<E, D: Message + Default + 'static, const IS_SEALED: bool> Decoder
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<D>, Status> {
         let bytes = buffer.copy_to_bytes(buffer.remaining());
         if !IS_SEALED {
-            crate::store::check_encoded::<D>(&bytes).map_err(crate::Problem::from)?;
+            crate::item_counts::check_encoded::<D>(&bytes).map_err(crate::Problem::from)?;
             return decode_compact(bytes)
                 .map(Some)
                 .map_err(|error| Status::internal(error.to_string()));

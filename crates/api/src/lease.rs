@@ -16,6 +16,23 @@ use crate::time::std_from_duration;
 /// into the limit of 4 MiB that gRPC libraries have by default.
 pub const RENEW_ITEMS_MAX: usize = 5_000;
 
+/// Maximum number of cancels and acquires in one Batch.
+pub const BATCH_ITEMS_MAX: usize = 1_000;
+
+/// The number of items in a Batch.
+///
+/// # Errors
+/// [`BadField`] if there are none, or too many.
+pub fn check_batch_size(batch: &pb::BatchRequest) -> Result<usize, BadField> {
+    match batch.cancels.len() + batch.acquires.len() {
+        count @ 1..=BATCH_ITEMS_MAX => Ok(count),
+        count => {
+            let allowed = "1 to 1,000 cancels and acquires together";
+            Err(BadField::new("acquires", format!("{count} items"), allowed))
+        }
+    }
+}
+
 /// The longest time for which a node delays a renewal. While leases exist, the leader writes a log
 /// entry this often anyway, so a longer delay would save nothing.
 pub const COMMIT_DELAY_MAX: Duration = Duration::from_millis(250);
@@ -54,6 +71,7 @@ pub fn acquire_from_wire(raw: pb::AcquireRequest, caller: Caller) -> Result<Acqu
         lock_delay,
         note,
         hold_at_least,
+        predecessor_id,
     } = raw;
     let wait = match wait {
         None => WaitLimit::NONE,
@@ -68,6 +86,7 @@ pub fn acquire_from_wire(raw: pb::AcquireRequest, caller: Caller) -> Result<Acqu
         request: RequestId::from_slice(&request_id)?,
         ttl: ttl_from_wire(ttl.as_ref())?,
         wait,
+        predecessor: predecessor_from_wire(&predecessor_id, wait)?,
         terms: ClaimOptions {
             kind,
             lock_delay: lock_delay.map_or(Ok(LockDelay::NONE), LockDelay::from_duration)?,
@@ -78,6 +97,19 @@ pub fn acquire_from_wire(raw: pb::AcquireRequest, caller: Caller) -> Result<Acqu
         principal: Default::default(),
         connection: Default::default(),
     })
+}
+
+/// A claim with a predecessor must not wait, because the predecessor can end meanwhile. Its client
+/// would then hold resources out of order, which can cause a deadlock.
+fn predecessor_from_wire(id: &[u8], wait: WaitLimit) -> Result<Option<RequestId>, BadField> {
+    const FIELD: &str = "predecessor_id";
+    if id.is_empty() {
+        return Ok(None);
+    }
+    if !wait.is_none() {
+        return Err(BadField::new(FIELD, "a request id", "nothing in a request with `wait`"));
+    }
+    RequestId::from_slice(id).map(Some).map_err(|bad| BadField { field: FIELD.into(), ..bad })
 }
 
 /// Checks the name of a resource that a client wants to acquire. Slot names cannot be acquired

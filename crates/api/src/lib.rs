@@ -14,6 +14,7 @@ mod codec;
 #[cfg(feature = "admin")]
 mod diagnostics;
 mod failure;
+mod item_counts;
 mod lease;
 mod problem;
 mod store;
@@ -27,16 +28,20 @@ pub use claim::{
 pub use codec::{MessageCodec, PlainCodec, SealedCodec, seal, unseal};
 pub use failure::{ERROR_DOMAIN, Failure, could_not_connect, status_text};
 pub use lease::{
-    COMMIT_DELAY_MAX, CheckedCancel, CheckedList, CheckedRelease, CheckedSetNote, CheckedWatch,
-    PREFIX_BYTES_MAX, RENEW_ITEMS_MAX, acquire_from_wire, claim_page_token, claimable_name,
-    max_commit_delay_from_wire, renew_from_wire, routine_commit_delay,
+    BATCH_ITEMS_MAX, COMMIT_DELAY_MAX, CheckedCancel, CheckedList, CheckedRelease, CheckedSetNote,
+    CheckedWatch, PREFIX_BYTES_MAX, RENEW_ITEMS_MAX, acquire_from_wire, check_batch_size,
+    claim_page_token, claimable_name, max_commit_delay_from_wire, renew_from_wire,
+    routine_commit_delay,
 };
 pub use problem::Problem;
-pub use store::BACKUP_ENTRIES_MAX;
+pub use store::{BACKUP_ENTRIES_MAX, check_write_batch_size};
 pub use time::{
     duration_from_ms, duration_from_response, duration_from_std, ms_from_duration,
     std_from_duration, timestamp_from_ms,
 };
+
+/// The header in which a follower tells its client the node id of the leader.
+pub const LEADER_ID_HEADER: &str = "leasehold-leader-id";
 
 /// Why a node refuses a peer's call that a proxy has moved to another connection. `status`
 /// recognises this text in the result of a link test.

@@ -1,14 +1,11 @@
 //! Validates requests to the store.
 
-use std::any::TypeId;
-
 use bytes::Bytes;
 use leasehold_types::{
     BadField, CheckedMutation, CheckedStoreGet, CheckedStoreList, CheckedWrite, ClusterId,
     FencingToken, KEY_BYTES_MAX, MUTATIONS_MAX, MutationKind, ResourceName, VALUE_BYTES_MAX,
     WRITE_BYTES_MAX, check_text,
 };
-use prost::encoding::{decode_key, decode_varint, skip_field};
 
 use crate::lease::{checked_page_size, checked_page_token, checked_prefix};
 use crate::pb::store::v1 as pb;
@@ -16,40 +13,21 @@ use crate::pb::store::v1 as pb;
 /// The maximum number of entries in one part of a backup.
 pub const BACKUP_ENTRIES_MAX: usize = 10_000;
 
-/// Refuses a request with far too many mutations or entries before it is decoded, because an empty
-/// one takes 2 bytes on the wire, but 80 or more in memory.
-pub(crate) fn check_encoded<M: 'static>(message: &[u8]) -> Result<(), BadField> {
-    let mutations = ("mutations", MUTATIONS_MAX, "at most 1,000");
-    let (path, (field, count_max, allowed)): (&[u32], _) = match TypeId::of::<M>() {
-        _ if message.len() <= 4 * MUTATIONS_MAX => return Ok(()),
-        id if id == TypeId::of::<pb::WriteRequest>() => (&[4], mutations),
-        id if id == TypeId::of::<pb::WriteStreamRequest>() => (&[2, 4], mutations),
-        id if id == TypeId::of::<pb::RestoreRequest>() => {
-            (&[6, 1], ("entries", BACKUP_ENTRIES_MAX, "at most 10,000"))
-        }
-        _ => return Ok(()),
-    };
-    match count_fields(message, path) {
-        count if count <= 2 * count_max => Ok(()),
-        count => Err(BadField::new(field, format!("{count} {field}"), allowed)),
-    }
-}
+/// The maximum number of writes in one WriteBatch.
+pub(crate) const BATCH_WRITES_MAX: usize = 256;
 
-/// Counts the occurrences of a nested field. `path` has one field number per nesting level. Stops
-/// at the first decoding error.
-fn count_fields(mut message: &[u8], path: &[u32]) -> usize {
-    let Some((wanted, inner)) = path.split_first() else { return 1 };
-    let mut count = 0;
-    while let Ok((number, kind)) = decode_key(&mut message)
-        && let field = message
-        && skip_field(kind, number, &mut message, Default::default()).is_ok()
-    {
-        let mut field = &field[..field.len() - message.len()];
-        if number == *wanted && decode_varint(&mut field).is_ok() {
-            count += count_fields(field, inner);
-        }
+/// Checks the number of writes and mutations in a WriteBatch. Each write is checked separately.
+///
+/// # Errors
+/// [`BadField`] if there are no writes, or too many writes or mutations.
+pub fn check_write_batch_size(batch: &pb::WriteBatchRequest) -> Result<(), BadField> {
+    let writes = batch.writes.len();
+    let mutations: usize = batch.writes.iter().map(|write| write.mutations.len()).sum();
+    if (1..=BATCH_WRITES_MAX).contains(&writes) && mutations <= MUTATIONS_MAX {
+        return Ok(());
     }
-    count
+    let got = format!("{writes} writes with {mutations} mutations");
+    Err(BadField::new("writes", got, "1 to 256 writes, with at most 1,000 mutations together"))
 }
 
 impl TryFrom<pb::WriteRequest> for CheckedWrite {

@@ -92,6 +92,15 @@ impl Claim {
         }
     }
 
+    /// The deadline that a waiting claim gets with a grant at `now`: a full ttl after its last
+    /// renewal. A claim that has missed a renewal keeps its deadline, because its client may be
+    /// dead.
+    pub(crate) fn deadline_after_grant(&self, now: LeaseTime) -> LeaseTime {
+        let waiting_ms = self.current_ttl().as_ms();
+        let is_fresh = self.deadline.since_ms(now) >= waiting_ms / 2;
+        self.deadline.plus_ms(if is_fresh { self.ttl.as_ms() - waiting_ms } else { 0 })
+    }
+
     /// Lease time at which the claim expires: its deadline, or the end of its wait if that comes
     /// first.
     pub(crate) fn due(&self) -> LeaseTime {

@@ -140,6 +140,7 @@ impl Command {
     pub const fn since_version(&self) -> DataVersion {
         match self {
             Self::SwapStoreCounter { .. } | Self::RotateProofKey => DataVersion::V2,
+            Self::Acquire(Acquire { predecessor: Some(_), .. }) => DataVersion::V3,
             _ => DataVersion::OLDEST,
         }
     }
@@ -148,9 +149,10 @@ impl Command {
     /// command, because its response is as large as that of a command.
     pub fn bytes_at_most(&self) -> usize {
         let variable = match self {
-            Self::Acquire(Acquire { resource, holder, terms, principal, .. }) => {
+            Self::Acquire(Acquire { resource, holder, terms, principal, predecessor, .. }) => {
                 let names = resource.as_str().len() + holder.as_str().len();
-                names + principal.as_str().len() + terms.note.as_str().len()
+                let predecessor = predecessor.map_or(0, |id| id.as_bytes().len());
+                names + principal.as_str().len() + terms.note.as_str().len() + predecessor
             }
             Self::Renew(renew) => Self::BASE_BYTES * (renew.tokens.len() + renew.requests.len()),
             Self::Release { resource, .. }

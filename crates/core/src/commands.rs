@@ -33,6 +33,7 @@ impl LeaseState {
         if let Some(why) = self.ended_ids.end_reason(&acquire.request) {
             return Err(Refusal::Ended { why });
         }
+        self.check_predecessor(acquire)?;
         self.check_ttl_max(acquire)?;
         self.check_lock_delay_max(acquire)?;
         self.check_grace_period()?;
@@ -54,6 +55,12 @@ impl LeaseState {
             }
         };
         Ok(Answer::Claim(self.answer(handle)))
+    }
+
+    fn check_predecessor(&self, acquire: &Acquire) -> Result<(), Refusal> {
+        let Some(predecessor) = &acquire.predecessor else { return Ok(()) };
+        let claim = self.claims.find_by_request(predecessor).map(|it| self.claims.get(it));
+        claim.and_then(Claim::token).map(drop).ok_or(Refusal::PredecessorNotHeld)
     }
 
     /// Refuses to mix slot claims and other claims on one resource, because stores fence each slot

@@ -245,6 +245,7 @@ mod tests {
             request: id(number),
             ttl: LeaseTtl::from_ms(10_000).expect("a ttl"),
             wait: WaitLimit::from_ms(60_000).expect("a wait"),
+            predecessor: None,
             terms: ClaimOptions::default(),
             caller: caller(number),
             principal: Default::default(),

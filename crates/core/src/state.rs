@@ -398,9 +398,13 @@ impl LeaseState {
                 continue;
             }
             let (kind, waited_ms) = (claim.kind(), claim.waited_ms(self.counters.now));
+            let deadline = claim.deadline_after_grant(self.counters.now);
             let grant = self.next_grant(resource, kind);
             let revision = self.next_revision();
             self.claims.grant(handle, grant, self.counters.now, revision);
+            if self.version >= DataVersion::V3 {
+                self.claims.renew(handle, deadline);
+            }
             events.push(self.grant_event(revision, handle, grant.token, waited_ms));
             if kind == LeaseKind::Exclusive {
                 return;

@@ -25,6 +25,8 @@ pub struct Acquire {
     pub ttl: LeaseTtl,
     /// How long to wait in the queue if the resource is taken.
     pub wait: WaitLimit,
+    /// Another claim that must be held, or else this one is refused.
+    pub predecessor: Option<RequestId>,
     /// The kind of the lease, its lock-delay and its note.
     pub terms: ClaimOptions,
     /// The owner of the claim, whose limits it counts against. The receiving server sets it;

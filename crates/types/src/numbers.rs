@@ -99,8 +99,8 @@ impl LeaseTtl {
     pub const MAX: Self = Self(DAY_MS as u32);
 
     /// Longest ttl of a claim while it waits: 30 s. It is short so that the claims of dead clients
-    /// soon leave the queue. Otherwise the resource could be granted to several dead clients in a
-    /// row, and each would block it for hours.
+    /// soon leave the queue. Otherwise a client that has been dead for minutes could get the
+    /// resource, and block it for hours.
     #[doc(hidden)]
     pub const WAITING_MAX: Self = Self(30_000);
 

@@ -110,6 +110,12 @@ table! {
         #[error("not acquired within the requested wait time; retry, or wait longer")]
         WaitOver
             => "WAIT_OVER", Aborted, NOT_ACQUIRED, NOT_APPLIED, NEVER;
+        /// The request names another claim as its predecessor, and that claim is not held.
+        ///
+        /// Acquire the predecessor's resource first. `acquire_all` of the libraries does that.
+        #[error("the claim with this predecessor_id is not held; acquire its resource first")]
+        PredecessorNotHeld
+            => "PREDECESSOR_NOT_HELD", FailedPrecondition, OTHER, NOT_APPLIED, NEVER;
         /// The claim with this request id has ended. A request id is granted at most once.
         ///
         /// Stop any work under it. Acquire again, with a new request id.

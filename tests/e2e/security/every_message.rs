@@ -129,6 +129,14 @@ fn table(leases: &Leases) -> Vec<Case> {
             Command::SetNote(it) => ("SetNote", it.encode_to_vec()),
         };
         row(LEASES, method, message, needs);
+        let batch = match command.clone() {
+            Command::Acquire(it) => Some((Vec::new(), vec![*it])),
+            Command::Cancel(it) => Some((vec![it], Vec::new())),
+            _ => None,
+        };
+        if let Some((cancels, acquires)) = batch {
+            row(LEASES, "Batch", pb::BatchRequest { cancels, acquires }.encode_to_vec(), needs);
+        }
         let on_stream = pb::SessionRequest { attempt: ATTEMPT, command: Some(command) };
         row(LEASES, "Session", on_stream.encode_to_vec(), needs);
     }
@@ -178,6 +186,8 @@ fn table(leases: &Leases) -> Vec<Case> {
         let write =
             store::WriteRequest { cluster_id: cluster_id.clone(), proof: proof.clone(), ..write };
         row(STORE, "Write", write.encode_to_vec(), to_write);
+        let batch = store::WriteBatchRequest { writes: vec![write.clone()] };
+        row(STORE, "WriteBatch", batch.encode_to_vec(), to_write);
         let on_stream = store::WriteStreamRequest { attempt: ATTEMPT, write: Some(write) };
         row(STORE, "WriteStream", on_stream.encode_to_vec(), to_write);
         let get = wire::read(&resource, "k");

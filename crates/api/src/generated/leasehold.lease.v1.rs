@@ -501,7 +501,7 @@ pub struct Waiting {
     #[prost(string, tag = "3")]
     pub holder: ::prost::alloc::string::String,
     /// The time to live in effect. It is at most 30 s while the claim waits, so that dead clients leave the
-    /// queue soon.
+    /// queue soon. The grant gives the claim the rest of its ttl, unless it has not been renewed for 15 s.
     #[prost(message, optional, tag = "4")]
     pub ttl: ::core::option::Option<::prost_types::Duration>,
     /// How long the claim lives unless it is renewed, counted as in Lease.
@@ -544,7 +544,7 @@ pub mod claim {
         Waiting(::prost::alloc::boxed::Box<super::Waiting>),
     }
 }
-/// The error of one item of a Renew, or of one attempt of a Session. It has the same content as a gRPC
+/// The error of one item of a Renew or a Batch, or of one attempt of a Session. It has the same content as a gRPC
 /// status with ErrorInfo.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Failure {
@@ -611,6 +611,11 @@ pub struct AcquireRequest {
     /// also be granted, and would run the job again.
     #[prost(message, optional, tag = "10")]
     pub hold_at_least: ::core::option::Option<::prost_types::Duration>,
+    /// The request id of another claim. Unless that claim is held, a new claim is refused with PREDECESSOR_NOT_HELD. So a client
+    /// can send the claims for several resources together, and still gets them in order. It cannot be combined with `wait`.
+    /// Empty: not checked.
+    #[prost(bytes = "bytes", tag = "11")]
+    pub predecessor_id: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AcquireResponse {
@@ -719,6 +724,64 @@ pub struct CancelResponse {
     /// The revision just after this request.
     #[prost(uint64, tag = "3")]
     pub revision: u64,
+}
+/// Both lists together must contain 1 to 1,000 items.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BatchRequest {
+    /// The claims to end.
+    #[prost(message, repeated, tag = "1")]
+    pub cancels: ::prost::alloc::vec::Vec<CancelRequest>,
+    /// The claims to make.
+    #[prost(message, repeated, tag = "2")]
+    pub acquires: ::prost::alloc::vec::Vec<AcquireRequest>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BatchResponse {
+    /// One result for each cancel, in the order they were sent.
+    #[prost(message, repeated, tag = "1")]
+    pub cancels: ::prost::alloc::vec::Vec<CancelResult>,
+    /// One result for each acquire, in the order they were sent.
+    #[prost(message, repeated, tag = "2")]
+    pub acquires: ::prost::alloc::vec::Vec<AcquireResult>,
+}
+/// The result of one cancel of a Batch.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CancelResult {
+    #[prost(oneof = "cancel_result::Result", tags = "1, 2")]
+    pub result: ::core::option::Option<cancel_result::Result>,
+}
+/// Nested message and enum types in `CancelResult`.
+pub mod cancel_result {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Result {
+        /// The response of the Cancel call.
+        #[prost(message, tag = "1")]
+        Cancelled(super::CancelResponse),
+        /// The error of the Cancel call.
+        #[prost(message, tag = "2")]
+        Failed(super::Failure),
+    }
+}
+/// The result of one acquire of a Batch.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AcquireResult {
+    #[prost(oneof = "acquire_result::Result", tags = "1, 2, 3")]
+    pub result: ::core::option::Option<acquire_result::Result>,
+}
+/// Nested message and enum types in `AcquireResult`.
+pub mod acquire_result {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Result {
+        /// The claim was granted.
+        #[prost(message, tag = "1")]
+        Acquired(super::AcquireResponse),
+        /// The error of the Acquire call.
+        #[prost(message, tag = "2")]
+        Failed(super::Failure),
+        /// The claim waits in the queue.
+        #[prost(message, tag = "3")]
+        Waiting(super::Waiting),
+    }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetNoteRequest {
@@ -846,7 +909,7 @@ pub struct ListRequest {
     /// Without `principal`, the name of a slot also finds that slot, as in Get.
     #[prost(string, tag = "1")]
     pub prefix: ::prost::alloc::string::String,
-    /// Maximum number of resources in one page: 1 to 1,000. 0 means 100.
+    /// Maximum number of resources in one page: 1 to 10,000. 0 means 100. A page also ends at 3 MiB.
     #[prost(uint32, tag = "2")]
     pub page_size: u32,
     /// `next_page_token` of the previous page. Empty for the first page.
@@ -951,6 +1014,10 @@ pub struct Event {
     /// if it is empty.
     #[prost(bytes = "bytes", optional, tag = "15")]
     pub proof: ::core::option::Option<::prost::bytes::Bytes>,
+    /// How long the lease is valid. Only together with `proof`. Count it from just before you sent a request whose response
+    /// said that the claim waits.
+    #[prost(message, optional, tag = "16")]
+    pub valid_for: ::core::option::Option<::prost_types::Duration>,
 }
 /// One attempt on a Session stream: a request, or a retry of one.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1020,9 +1087,8 @@ pub mod session_response {
         ///
         /// Events of different claims can be pushed in any order.
         ///
-        /// A push can get lost, and it does not say how long a lease is valid. A grant does not move the deadline of a
-        /// claim, so the last `valid_for` of the waiting claim still applies. If little of that time is left, renew the
-        /// claim before you act on it.
+        /// A push can get lost. A grant never shortens the deadline of a claim, so the last `valid_for` of the waiting claim
+        /// still applies, and so does `Event.valid_for`. If little time is left, renew the claim before you act on it.
         #[prost(message, tag = "8")]
         Pushed(::prost::alloc::boxed::Box<super::Event>),
         /// The response to `set_note`.
@@ -1271,7 +1337,7 @@ pub mod lease_service_client {
         /// waits for a claim that is marked, that call fails with OUTCOME_UNKNOWN.
         ///
         /// Errors: HELD, IN_LOCK_DELAY, KIND_MISMATCH, WAIT_OVER, ENDED, REQUEST_REUSED, TTL_TOO_LONG, GRACE_PERIOD,
-        /// LOCK_DELAY_TOO_LONG, TOO_MANY_CLAIMS, TOO_MANY_WAITERS, TOO_MANY_NOTES, COUNTER_EXHAUSTED.
+        /// LOCK_DELAY_TOO_LONG, PREDECESSOR_NOT_HELD, TOO_MANY_CLAIMS, TOO_MANY_WAITERS, TOO_MANY_NOTES, COUNTER_EXHAUSTED.
         pub async fn acquire(
             &mut self,
             request: impl tonic::IntoRequest<super::AcquireRequest>,
@@ -1372,6 +1438,33 @@ pub mod lease_service_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("leasehold.lease.v1.LeaseService", "Cancel"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Makes many Cancel and Acquire calls with one request. They usually share one log entry. The node starts the cancels first,
+        /// and then the acquires, each in the order they were sent. The batch is not atomic: each item has its own permission check,
+        /// limits and result, and can be retried alone.
+        ///
+        /// The call does not wait for a resource. A claim that has joined a queue is like one whose Acquire call has reached its
+        /// deadline, so send that Acquire again at once.
+        pub async fn batch(
+            &mut self,
+            request: impl tonic::IntoRequest<super::BatchRequest>,
+        ) -> std::result::Result<tonic::Response<super::BatchResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::PlainCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/leasehold.lease.v1.LeaseService/Batch",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("leasehold.lease.v1.LeaseService", "Batch"));
             self.inner.unary(req, path, codec).await
         }
         /// Replaces the note of a claim. With access rules, the caller must own the claim and have the `hold` permission on the
@@ -1545,7 +1638,7 @@ pub mod lease_service_server {
         /// waits for a claim that is marked, that call fails with OUTCOME_UNKNOWN.
         ///
         /// Errors: HELD, IN_LOCK_DELAY, KIND_MISMATCH, WAIT_OVER, ENDED, REQUEST_REUSED, TTL_TOO_LONG, GRACE_PERIOD,
-        /// LOCK_DELAY_TOO_LONG, TOO_MANY_CLAIMS, TOO_MANY_WAITERS, TOO_MANY_NOTES, COUNTER_EXHAUSTED.
+        /// LOCK_DELAY_TOO_LONG, PREDECESSOR_NOT_HELD, TOO_MANY_CLAIMS, TOO_MANY_WAITERS, TOO_MANY_NOTES, COUNTER_EXHAUSTED.
         async fn acquire(
             &self,
             request: tonic::Request<super::AcquireRequest>,
@@ -1574,6 +1667,16 @@ pub mod lease_service_server {
             &self,
             request: tonic::Request<super::CancelRequest>,
         ) -> std::result::Result<tonic::Response<super::CancelResponse>, tonic::Status>;
+        /// Makes many Cancel and Acquire calls with one request. They usually share one log entry. The node starts the cancels first,
+        /// and then the acquires, each in the order they were sent. The batch is not atomic: each item has its own permission check,
+        /// limits and result, and can be retried alone.
+        ///
+        /// The call does not wait for a resource. A claim that has joined a queue is like one whose Acquire call has reached its
+        /// deadline, so send that Acquire again at once.
+        async fn batch(
+            &self,
+            request: tonic::Request<super::BatchRequest>,
+        ) -> std::result::Result<tonic::Response<super::BatchResponse>, tonic::Status>;
         /// Replaces the note of a claim. With access rules, the caller must own the claim and have the `hold` permission on the
         /// resource.
         ///
@@ -1870,6 +1973,50 @@ pub mod lease_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CancelSvc(inner);
+                        let codec = crate::PlainCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/leasehold.lease.v1.LeaseService/Batch" => {
+                    #[allow(non_camel_case_types)]
+                    struct BatchSvc<T: LeaseService>(pub Arc<T>);
+                    impl<
+                        T: LeaseService,
+                    > tonic::server::UnaryService<super::BatchRequest> for BatchSvc<T> {
+                        type Response = super::BatchResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::BatchRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as LeaseService>::batch(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = BatchSvc(inner);
                         let codec = crate::PlainCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -138,7 +138,37 @@ pub mod write_stream_response {
         Failed(super::Failure),
     }
 }
-/// The error of one write on a WriteStream. It has the same content as a gRPC status with ErrorInfo.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WriteBatchRequest {
+    /// 1 to 256 writes, with at most 1,000 mutations in total.
+    #[prost(message, repeated, tag = "1")]
+    pub writes: ::prost::alloc::vec::Vec<WriteRequest>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WriteBatchResponse {
+    /// One result for each write, in the order they were sent.
+    #[prost(message, repeated, tag = "1")]
+    pub results: ::prost::alloc::vec::Vec<WriteResult>,
+}
+/// The result of one write of a WriteBatch.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WriteResult {
+    #[prost(oneof = "write_result::Result", tags = "1, 2")]
+    pub result: ::core::option::Option<write_result::Result>,
+}
+/// Nested message and enum types in `WriteResult`.
+pub mod write_result {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Result {
+        /// The write was accepted.
+        #[prost(message, tag = "1")]
+        Written(super::WriteResponse),
+        /// The write failed.
+        #[prost(message, tag = "2")]
+        Failed(super::Failure),
+    }
+}
+/// The error of one write on a WriteStream or in a WriteBatch. It has the same content as a gRPC status with ErrorInfo.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Failure {
     /// The gRPC status code, as a number (google.rpc.Code).
@@ -638,6 +668,37 @@ pub mod store_service_client {
                 );
             self.inner.streaming(req, path, codec).await
         }
+        /// Like a WriteStream that carries these writes and then ends, for clients without streams. The writes usually share one
+        /// fsync. The batch is not atomic: each write has its own result.
+        ///
+        /// The store remembers only the last response for each resource. So if a retry repeats several writes that were applied, the
+        /// earlier ones are refused with STALE_SEQUENCE, and their outcome stays unknown.
+        pub async fn write_batch(
+            &mut self,
+            request: impl tonic::IntoRequest<super::WriteBatchRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::WriteBatchResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::PlainCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/leasehold.store.v1.StoreService/WriteBatch",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("leasehold.store.v1.StoreService", "WriteBatch"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
         /// Reads one key. If the request has a token, the store first raises the mark durably, or refuses the read as stale. Then no
         /// client with a smaller token can change the value before you write it back. With PostgreSQL, a read without a token can return
         /// stale or unconfirmed data around a failover.
@@ -759,6 +820,18 @@ pub mod store_service_server {
             request: tonic::Request<tonic::Streaming<super::WriteStreamRequest>>,
         ) -> std::result::Result<
             tonic::Response<Self::WriteStreamStream>,
+            tonic::Status,
+        >;
+        /// Like a WriteStream that carries these writes and then ends, for clients without streams. The writes usually share one
+        /// fsync. The batch is not atomic: each write has its own result.
+        ///
+        /// The store remembers only the last response for each resource. So if a retry repeats several writes that were applied, the
+        /// earlier ones are refused with STALE_SEQUENCE, and their outcome stays unknown.
+        async fn write_batch(
+            &self,
+            request: tonic::Request<super::WriteBatchRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::WriteBatchResponse>,
             tonic::Status,
         >;
         /// Reads one key. If the request has a token, the store first raises the mark durably, or refuses the read as stale. Then no
@@ -945,6 +1018,51 @@ pub mod store_service_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/leasehold.store.v1.StoreService/WriteBatch" => {
+                    #[allow(non_camel_case_types)]
+                    struct WriteBatchSvc<T: StoreService>(pub Arc<T>);
+                    impl<
+                        T: StoreService,
+                    > tonic::server::UnaryService<super::WriteBatchRequest>
+                    for WriteBatchSvc<T> {
+                        type Response = super::WriteBatchResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::WriteBatchRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as StoreService>::write_batch(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = WriteBatchSvc(inner);
+                        let codec = crate::PlainCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

@@ -58,6 +58,7 @@ impl Harness {
             ttl: LeaseTtl::from_ms(TTL).unwrap(),
             wait: WaitLimit::from_ms(wait_ms).unwrap(),
             caller: Caller::NODE,
+            predecessor: None,
             terms: ClaimOptions { lock_delay: self.lock_delay, ..Default::default() },
             principal: Default::default(),
             connection: Default::default(),
@@ -306,7 +307,8 @@ fn a_pushed_grant_is_used_immediately_only_if_enough_validity_is_left() {
         let (attempt, command) = harness.single_message_at(0);
         harness.answer(attempt, acquired(&command, WAITING, TTL));
         let ttl = LeaseTtl::from_ms(ttl).unwrap();
-        let grant = PushedGrant { token: token(6), slot: Some(2), ttl, proof };
+        let grant =
+            PushedGrant { token: token(6), slot: Some(2), ttl, proof, valid_for: Duration::ZERO };
         harness.claims.on_push(id_of(&command), Some(grant), at(ms));
         let validity =
             Validity::proven(at(0), Duration::from_millis(TTL), Duration::from_millis(TTL));
@@ -316,6 +318,22 @@ fn a_pushed_grant_is_used_immediately_only_if_enough_validity_is_left() {
         assert_eq!(harness.changes(), Vec::from_iter(is_held.then_some(granted)), "{ms} {ttl:?}");
         assert_eq!(harness.at(ms).len(), usize::from(is_renewed), "{ms} {ttl:?}");
     }
+}
+
+#[test]
+fn the_validity_of_a_pushed_grant_counts_from_the_request_that_found_the_claim_queued() {
+    let mut harness = Harness::acquiring(60_000);
+    let (attempt, command) = harness.single_message_at(0);
+    harness.now = at(500);
+    harness.answer(attempt, acquired(&command, WAITING, TTL));
+    let (request, ttl) = (id_of(&command), LeaseTtl::from_ms(100 * TTL).unwrap());
+    let valid_for = Duration::from_millis(100 * TTL - 700);
+    let grant = PushedGrant { token: token(6), slot: None, ttl, proof: None, valid_for };
+    harness.claims.on_push(request, Some(grant), at(1_000));
+    let validity = Validity::proven(at(0), valid_for, ttl.as_duration());
+    let granted = ClaimEvent::Granted { token: token(6), slot: None, request, ttl, validity };
+    assert_eq!(harness.changes(), [granted]);
+    assert_eq!(harness.at(TTL), [], "the lease needs no early renewal");
 }
 
 #[test]

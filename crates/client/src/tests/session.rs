@@ -19,7 +19,7 @@ const TTL: Duration = Duration::from_secs(9);
 const STEP: Duration = Duration::from_millis(20);
 
 /// An Acquire of another client, for [`FakeCluster::apply`].
-fn rival_acquire(resource: &str, id: u8, wait_ms: u64) -> Command {
+pub(super) fn rival_acquire(resource: &str, id: u8, wait_ms: u64) -> Command {
     Command::Acquire(Acquire {
         resource: ResourceName::new(resource).unwrap(),
         holder: Holder::new("somebody else").unwrap(),
@@ -27,13 +27,14 @@ fn rival_acquire(resource: &str, id: u8, wait_ms: u64) -> Command {
         ttl: LeaseTtl::from_ms(3_600_000).unwrap(),
         wait: WaitLimit::from_ms(wait_ms).unwrap(),
         caller: Caller::NODE,
+        predecessor: None,
         terms: Default::default(),
         principal: Default::default(),
         connection: Default::default(),
     })
 }
 
-fn some_if(condition: bool) -> Option<()> {
+pub(super) fn some_if(condition: bool) -> Option<()> {
     condition.then_some(())
 }
 
@@ -93,7 +94,7 @@ async fn release_sets_work_stopped_only_for_a_valid_or_unused_lease() {
                     cluster.apply(&rival_acquire(&taken, u8::try_from(before).unwrap(), 0));
                     let asked = cluster.acquires().len();
                     let both = client.acquire_all([&name, &taken]).ttl(TTL).wait(TTL);
-                    let is_waiting = || some_if(cluster.acquires().len() == asked + 2);
+                    let is_waiting = || some_if(cluster.acquires().len() == asked + 3);
                     tokio::select! {
                         answer = both.into_future() => panic!("{answer:?}"),
                         () = until("the wait", is_waiting) => {}
@@ -160,7 +161,9 @@ async fn acquire_all_has_one_wait_limit_and_starts_over_if_an_earlier_lease_is_l
     tokio::time::resume();
     let all = tokio::spawn(all);
     let wait_for_b = |command: &Command| match command {
-        Command::Acquire(ask) if ask.resource.as_str() == "b" => Some(ask.wait.as_ms()),
+        Command::Acquire(ask) if ask.resource.as_str() == "b" && !ask.wait.is_none() => {
+            Some(ask.wait.as_ms())
+        }
         _ => None,
     };
     assert!(until("the second claim", || cluster.commands(wait_for_b).pop()).await <= 899_900);
@@ -210,7 +213,7 @@ async fn the_max_hold_of_a_set_counts_from_its_last_grant() {
     cluster.apply(&rival_acquire("b", 9, 0));
     let all = client(cluster.endpoints(), &clock).acquire_all(["a", "b"]);
     let all = tokio::spawn(all.wait(Duration::MAX).max_hold(STEP).into_future());
-    until("the second claim", || some_if(cluster.acquires().len() == 2)).await;
+    until("the wait", || some_if(cluster.acquires().len() == 3)).await;
     clock.advance(STEP * 2);
     cluster.apply(&Command::Cancel {
         request: RequestId::from_bytes([9; 16]),

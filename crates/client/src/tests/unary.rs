@@ -21,6 +21,7 @@ fn acquire_with_id(id: RequestId) -> Command {
         ttl: LeaseTtl::from_ms(9_000).unwrap(),
         wait: WaitLimit::NONE,
         caller: Caller::NODE,
+        predecessor: None,
         terms: Default::default(),
         principal: Default::default(),
         connection: Default::default(),

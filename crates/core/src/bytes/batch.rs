@@ -111,8 +111,8 @@ struct_layout!(Author { caller, may_hold });
 impl Field for Acquire {
     #[inline(always)]
     fn write(&self, writer: &mut Writer) {
-        let Self { resource, holder, request, ttl, wait, terms, caller, principal, connection } =
-            self;
+        let Self { resource, holder, request, ttl, wait, predecessor, terms, .. } = self;
+        let Self { caller, principal, connection, .. } = self;
         writer.field(resource);
         writer.field(holder);
         writer.field(request);
@@ -124,6 +124,9 @@ impl Field for Acquire {
         }
         writer.field(connection);
         writer.field(terms);
+        if writer.version >= DataVersion::V3 {
+            writer.field(predecessor);
+        }
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -131,6 +134,18 @@ impl Field for Acquire {
         let (ttl, wait, caller) = (reader.field()?, reader.field()?, reader.field::<Caller>()?);
         let principal = if caller.is_principal() { reader.field()? } else { Default::default() };
         let (connection, terms) = (reader.field()?, reader.field()?);
-        Ok(Self { resource, holder, request, ttl, wait, terms, caller, principal, connection })
+        let predecessor = if reader.version >= DataVersion::V3 { reader.field()? } else { None };
+        Ok(Self {
+            resource,
+            holder,
+            request,
+            ttl,
+            wait,
+            predecessor,
+            terms,
+            caller,
+            principal,
+            connection,
+        })
     }
 }

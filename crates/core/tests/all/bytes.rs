@@ -168,6 +168,19 @@ fn the_formats_of_version_2_are_stable() {
 }
 
 #[test]
+fn the_format_of_an_acquire_in_version_3_is_stable() {
+    let ann = acquire_request("ann");
+    let chained = Acquire { predecessor: Some(request("bob")), ..ann.clone() };
+    let old = encode_commands(DataVersion::V2, &[Command::Acquire(ann.clone())]);
+    for (acquire, end) in [(ann, "00"), (chained, "01 626f6220202020202020202020202020")] {
+        let (commands, bytes) =
+            ([Command::Acquire(acquire)], [&[2, 3], &old[2..], &hex(end)].concat());
+        assert_eq!(encode_commands(DataVersion::V3, &commands), bytes);
+        assert_eq!(decode_commands(&bytes), Ok((DataVersion::V3, commands.to_vec())));
+    }
+}
+
+#[test]
 fn unknown_command_tags_are_refused() {
     for (version, last) in [(DataVersion::OLDEST, 12), (DataVersion::V2, 14)] {
         let known: BTreeSet<u8> = [basic_batch(), extended_batch(), batch_of_version_2()]
@@ -266,6 +279,7 @@ fn every_outcome() -> Vec<Outcome> {
         Refusal::Held { resource: lock.clone(), by: Some(by) },
         Refusal::KindMismatch { resource: lock.clone(), has_slots: true },
         Refusal::InLockDelay { resource: lock.clone(), remaining_ms: 6 },
+        Refusal::PredecessorNotHeld,
         Refusal::SharedToken { token: token(3) },
         Refusal::TooManyNotes { reached: reached(true) },
         Refusal::WaitOver,

@@ -22,6 +22,7 @@ use proptest::test_runner::{Config, TestRunner};
 #[derive(Clone, Debug)]
 enum Action {
     Acquire { resource: Index, ttl: u16, wait: u16, caller: u64, choice: TermsChoice },
+    AcquireAfter { resource: Index, predecessor: Pick, choice: TermsChoice },
     AcquireAgain { which: Pick, variation: u8 },
     Renew { tokens: Vec<Pick>, requests: Vec<Pick>, caller: u64 },
     Release { which: Pick, elsewhere: bool, caller: Option<u64>, work_stopped: bool },
@@ -107,6 +108,9 @@ fn action() -> impl Strategy<Value = Action> {
         },
     );
     prop_oneof![
+        2 => (any::<Index>(), pick(), choice.clone()).prop_map(
+            |(resource, predecessor, choice)| Action::AcquireAfter { resource, predecessor, choice }
+        ),
         10 => (any::<Index>(), ttl, wait, caller(), choice).prop_map(
             |(resource, ttl, wait, caller, choice)| {
                 Action::Acquire { resource, ttl, wait, caller, choice }
@@ -423,6 +427,7 @@ impl Scenario {
                 let number = self.requests.len() as u32;
                 let resource = RESOURCES[resource.index(RESOURCES.len())];
                 let acquire = Acquire {
+                    predecessor: None,
                     terms: choice.terms(resource),
                     resource: ResourceName::new(resource).expect("a name"),
                     holder: Holder::new(&format!("h{}", number % 3)).expect("a holder"),
@@ -435,6 +440,14 @@ impl Scenario {
                 };
                 self.requests.push(acquire.clone());
                 Command::Acquire(acquire)
+            }
+            Action::AcquireAfter { resource, predecessor, choice } => {
+                let (resource, choice) = (*resource, choice.clone());
+                let predecessor = Some(self.request(predecessor));
+                self.resolve(&Action::Acquire { resource, ttl: 9_000, wait: 0, caller: 1, choice });
+                let acquire = self.requests.last_mut().expect("it was just added");
+                acquire.predecessor = predecessor;
+                Command::Acquire(acquire.clone())
             }
             Action::AcquireAgain { which, variation } => self.acquire_again(which, *variation),
             Action::Renew { tokens, requests, caller } => Command::Renew(Renew {
@@ -545,6 +558,7 @@ impl Scenario {
             request,
             ttl: LeaseTtl::MIN,
             wait: WaitLimit::NONE,
+            predecessor: None,
             terms: ClaimOptions::default(),
             caller: Caller::NODE,
             principal: Default::default(),

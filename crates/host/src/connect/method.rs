@@ -19,6 +19,10 @@ const EXAMPLES: &[(&str, &str)] = &[
         "/leasehold.lease.v1.LeaseService/Cancel",
         r#"{"requestId":"$REQUEST_ID","workStopped":true}"#,
     ),
+    (
+        "/leasehold.lease.v1.LeaseService/Batch",
+        r#"{"cancels":[{"requestId":"$REQUEST_ID","workStopped":true}]}"#,
+    ),
     ("/leasehold.lease.v1.LeaseService/Get", r#"{"resource":"jobs/report"}"#),
     ("/leasehold.lease.v1.LeaseService/List", r#"{"prefix":"jobs/"}"#),
     ("/leasehold.lease.v1.LeaseService/Watch", r#"{"prefix":"jobs/"}"#),
@@ -28,6 +32,13 @@ const EXAMPLES: &[(&str, &str)] = &[
         concat!(
             r#"{"resource":"jobs/report","token":"$TOKEN","mutations":["#,
             r#"{"put":{"key":"status","value":"$(printf done | openssl base64 -A)"}}]}"#
+        ),
+    ),
+    (
+        "/leasehold.store.v1.StoreService/WriteBatch",
+        concat!(
+            r#"{"writes":[{"resource":"jobs/report","token":"$TOKEN","mutations":["#,
+            r#"{"delete":{"key":"status"}}]}]}"#
         ),
     ),
     ("/leasehold.store.v1.StoreService/Get", r#"{"resource":"jobs/report","key":"status"}"#),

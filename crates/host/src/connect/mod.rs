@@ -18,7 +18,7 @@ use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::header::{self, HeaderMap, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Request, Response, StatusCode, Uri, Version};
-use leasehold_api::Problem;
+use leasehold_api::{LEADER_ID_HEADER, Problem};
 use leasehold_types::BadField;
 use tokio::time::{Instant, timeout_at};
 use tonic::body::Body;
@@ -90,7 +90,7 @@ impl Connect {
                 let [_, offer] = call.method.encoding_headers();
                 response.headers_mut().insert(offer, HeaderValue::from_static("gzip"));
             }
-            response
+            with_leader_id(response, status.metadata().as_ref())
         })
     }
 
@@ -191,8 +191,9 @@ impl Connect {
         }
         head.uri = Uri::from_static(call.method.path);
         let Ok(answer) = self.routes.start(Request::from_parts(head, body)).await;
-        check_status(answer.headers())?;
-        let mut messages = Messages::new(answer.into_body());
+        let (answer, body) = answer.into_parts();
+        check_status(&answer.headers)?;
+        let mut messages = Messages::new(body);
         if call.method.calls == CallKind::Unary {
             let message = messages.next().await?;
             // Reads on to check the gRPC status, which follows the message.
@@ -200,10 +201,9 @@ impl Connect {
             drop(messages);
             let (_, message) =
                 message.ok_or_else(|| Status::internal("the response is missing"))?;
-            return Ok(buffered_response(
-                call.content_type(),
-                self.encode(call, &info, message).await?,
-            ));
+            let message = self.encode(call, &info, message).await?;
+            let response = buffered_response(call.content_type(), message);
+            return Ok(with_leader_id(response, &answer.headers));
         }
         let frames = self.clone().stream(call, info, messages).map(Frame::data);
         let body = StreamBody::new(frames.map(Ok::<_, !>));
@@ -282,6 +282,14 @@ async fn with_deadline<T>(
 /// The value of a header, or `?` if it is not ASCII.
 fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name).map(|value| value.to_str().unwrap_or("?"))
+}
+
+/// Copies a follower's hint about the leader from the headers of its gRPC response.
+fn with_leader_id(mut response: Response<Body>, headers: &HeaderMap) -> Response<Body> {
+    if let Some(id) = headers.get(LEADER_ID_HEADER) {
+        response.headers_mut().insert(LEADER_ID_HEADER, id.clone());
+    }
+    response
 }
 
 fn end_of_stream(call: Call, status: Option<&Status>) -> Bytes {

@@ -310,6 +310,7 @@ mod tests {
                 request,
                 ttl: LeaseTtl::from_ms(30_000).expect("a ttl"),
                 wait: WaitLimit::NONE,
+                predecessor: None,
                 terms: Default::default(),
                 caller: Caller::NODE,
                 principal: Default::default(),

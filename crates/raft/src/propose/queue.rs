@@ -337,6 +337,7 @@ mod tests {
             request: RequestId::from_bytes([1; 16]),
             ttl: LeaseTtl::MIN,
             wait: WaitLimit::NONE,
+            predecessor: None,
             terms: leasehold_types::ClaimOptions::default(),
             caller: Caller::NODE,
             principal: Default::default(),

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use leasehold_access::{Permission, rpcs};
 use leasehold_api::pb::lease::v1 as pb;
-use leasehold_api::{Problem, lease_from_answer};
+use leasehold_api::{Problem, lease_from_answer, waiting_from_answer};
 use leasehold_core::{Answer, Command, Outcome};
 use leasehold_host::{CallInfo, Context};
+use leasehold_limits::QuotaPermit;
 use leasehold_raft::Proposal;
 use leasehold_types::{
     AccessRefusal, ClaimAnswer, ClaimState, EndReason, Event, EventKind, Fault, LeaseTime,
@@ -37,12 +38,64 @@ pub(crate) async fn acquire(
     answer
 }
 
+/// One acquire of a Batch. It does not wait for the grant, so a queued claim is treated like that of
+/// a poll that has reached its deadline.
+pub(crate) async fn acquire_or_queue(
+    pipeline: &Pipeline,
+    context: &Context,
+    request: pb::AcquireRequest,
+) -> Result<pb::acquire_result::Result, Problem> {
+    let answer = submit(pipeline, context, request, None).await.and_then(|mut accepted| {
+        let Accepted { claim, revision, guard, .. } = &mut accepted;
+        let ClaimState::Waiting { position } = claim.state else {
+            return response(pipeline, claim, *revision).map(pb::acquire_result::Result::Acquired);
+        };
+        guard.deadline = Some(pipeline.node.runtime().now());
+        Ok(pb::acquire_result::Result::Waiting(waiting_from_answer(claim, position)))
+    });
+    pipeline.monitor.count(&rpcs::ACQUIRE, context.client(), answer.as_ref().err());
+    answer
+}
+
 async fn acquire_and_wait(
     pipeline: &Pipeline,
     context: &mut Context,
     request: pb::AcquireRequest,
     timeout: Option<Duration>,
 ) -> Result<pb::AcquireResponse, Problem> {
+    let Accepted { mut claim, at, mut revision, permit, mut guard } =
+        submit(pipeline, context, request, timeout).await?;
+    if matches!(claim.state, ClaimState::Waiting { .. }) {
+        // A call without `wait` has no permit yet, but can reuse the request id of a waiting claim.
+        let permit = permit.map_or_else(|| pipeline.admission.permit_waiting(context), Ok);
+        let _permit = permit.map_err(|full| outcome_unknown(&full))?;
+        // Boxed, because this future is large and most calls do not need it.
+        let grant = Box::pin(wait_for_grant(pipeline, context, claim, at, revision)).await;
+        guard.waiter = None;
+        (claim, revision) = grant?;
+        context.call.protect_connection();
+        pipeline.prover.prove(&mut claim);
+    }
+    response(pipeline, &claim, revision)
+}
+
+/// A claim that the cluster has granted or queued.
+struct Accepted<'a> {
+    claim: ClaimAnswer,
+    at: LeaseTime,
+    revision: Revision,
+    /// The permit to wait, if the request has a `wait`.
+    permit: Option<QuotaPermit>,
+    guard: DisconnectGuard<'a>,
+}
+
+/// Admits the request, and commits its command.
+async fn submit<'a>(
+    pipeline: &'a Pipeline,
+    context: &Context,
+    request: pb::AcquireRequest,
+    timeout: Option<Duration>,
+) -> Result<Accepted<'a>, Problem> {
     let (command, _) = pipeline.before_log(context, request)?;
     let Command::Acquire(acquire) = &command else { return Err(unexpected(&command)) };
     let (may_wait, resource) = (!acquire.wait.is_none(), acquire.resource.clone());
@@ -61,21 +114,18 @@ async fn acquire_and_wait(
     let outcome = guard.commit(request, command).await;
     // The wait for the resource is not part of the call's latency.
     pipeline.monitor.time(&rpcs::ACQUIRE, pipeline.node.runtime().now() - began);
-    let Outcome { answer, at, mut revision, .. } = outcome?;
-    let Answer::Claim(mut claim) = answer else { return Err(unexpected(&answer)) };
-    if matches!(claim.state, ClaimState::Waiting { .. }) {
-        // A call without `wait` has no permit yet, but can reuse the request id of a waiting claim.
-        let permit = permit.map_or_else(|| pipeline.admission.permit_waiting(context), Ok);
-        let _permit = permit.map_err(|full| outcome_unknown(&full))?;
-        // Boxed, because this future is large and most calls do not need it.
-        let grant = Box::pin(wait_for_grant(pipeline, context, claim, at, revision)).await;
-        guard.waiter = None;
-        (claim, revision) = grant?;
-        context.call.protect_connection();
-        pipeline.prover.prove(&mut claim);
-    }
+    let Outcome { answer, at, revision, .. } = outcome?;
+    let Answer::Claim(claim) = answer else { return Err(unexpected(&answer)) };
+    Ok(Accepted { claim, at, revision, permit, guard })
+}
+
+fn response(
+    pipeline: &Pipeline,
+    lease: &ClaimAnswer,
+    revision: Revision,
+) -> Result<pb::AcquireResponse, Problem> {
     Ok(pb::AcquireResponse {
-        lease: Some(lease_from_answer(&claim).ok_or_else(|| unexpected(&claim))?),
+        lease: Some(lease_from_answer(lease).ok_or_else(|| unexpected(lease))?),
         revision: revision.0,
         cluster_id: pipeline.cluster_id(),
     })
@@ -178,7 +228,7 @@ async fn wait_for_grant(
                 | EventKind::Revoked { .. } => {}
                 EventKind::Disconnected => return Err(must_reconnect()),
                 EventKind::Granted { token, ttl, deadline } => {
-                    let renewed = renew_to_full_ttl(pipeline, context, &event, ttl).await;
+                    let renewed = renew_to_full_ttl(pipeline, context, &event, ttl, deadline).await;
                     // If the renewal fails, the previous deadline is still valid.
                     let (deadline, is_revoked) = renewed.unwrap_or((deadline, false));
                     let (state, slot) = (ClaimState::Held { token }, event.slot);
@@ -223,16 +273,18 @@ async fn wait_for_grant(
     Ok((ClaimAnswer { valid_for_ms: deadline.since_ms(acquired_at), ..held }, revision))
 }
 
-/// Renews a new lease once if its ttl is above 30 s. This is needed because a waiting claim has a
-/// ttl of at most 30 s, and the grant does not extend its deadline. Returns the new deadline, and
-/// whether the lease was revoked meanwhile.
+/// Renews a new lease once if the grant has left it the short deadline of a waiting claim. That
+/// happens after a missed renewal, and in a log of data version 2 or older. Returns the new
+/// deadline, and whether the lease was revoked meanwhile.
 async fn renew_to_full_ttl(
     pipeline: &Pipeline,
     context: &Context,
     grant: &Event,
     ttl: LeaseTtl,
+    deadline: LeaseTime,
 ) -> Option<(LeaseTime, bool)> {
-    if ttl <= LeaseTtl::WAITING_MAX {
+    let missing_ms = ttl.as_ms().saturating_sub(deadline.since_ms(grant.at));
+    if ttl <= LeaseTtl::WAITING_MAX || missing_ms <= LeaseTtl::WAITING_MAX.as_ms() / 2 {
         return None;
     }
     let (requests, caller) = (vec![grant.request], context.caller());
@@ -266,15 +318,30 @@ fn outcome_unknown(fault: &Fault) -> Problem {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use futures_util::future::BoxFuture;
     use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
     use leasehold_api::{answer_from_lease, duration_from_ms};
+    use leasehold_clock::{Clock, MachineClock, Reading};
     use leasehold_host::Routes;
     use leasehold_raft::Node;
+    use parking_lot::Mutex;
     use tempfile::TempDir;
 
     use super::*;
     use crate::{Config, Machine};
+
+    /// The machine's clock, plus an offset.
+    #[derive(Debug, Default)]
+    struct FastClock(Mutex<Duration>);
+
+    impl Clock for FastClock {
+        fn read(&self) -> Reading {
+            let (Reading { monotonic, raw, boot }, ahead) = (MachineClock.read(), *self.0.lock());
+            Reading { monotonic: monotonic + ahead, raw: raw + ahead, boot: boot + ahead }
+        }
+    }
 
     fn acquire(id: u8) -> pb::AcquireRequest {
         pb::AcquireRequest {
@@ -290,6 +357,7 @@ mod tests {
     /// the waiting room, which do not run yet.
     async fn start(
         directory: &TempDir,
+        clock: Arc<FastClock>,
     ) -> (Node, LeaseServiceClient<Routes>, [BoxFuture<'static, ()>; 2]) {
         let text = format!(
             "cluster_name = 'test'\nname = 'alone'\ndata_dir = {:?}\n\
@@ -298,7 +366,7 @@ mod tests {
             directory.path()
         );
         let config = Config::parse(&text).expect("a valid config");
-        let machine = Machine::open(&config).expect("a disk");
+        let machine = Machine { clock, ..Machine::open(&config).expect("a disk") };
         let node: Node =
             crate::start::start_node(&config, machine, tokio::sync::broadcast::Sender::new(1_024))
                 .expect("a disk")
@@ -317,16 +385,20 @@ mod tests {
         (node, client, [hub, waiting_room])
     }
 
-    /// Delays the hub until renewal is no longer possible, so that the call sees its grant too
-    /// late.
-    async fn grant_without_renewal(node_stops: bool) -> ClaimAnswer {
-        let directory = tempfile::tempdir().expect("a directory");
-        let (node, mut client, [hub, _waiting_room]) = start(&directory).await;
-        let cancel = |id| pb::CancelRequest {
-            request_id: acquire(id).request_id,
-            work_stopped: false,
-            is_abandoned: false,
-        };
+    /// What happens between a grant and the moment at which the waiting call sees it.
+    #[derive(Clone, Copy)]
+    enum Delay {
+        Nothing,
+        NodeStops,
+        LeaseEnds,
+    }
+
+    /// Grants a waiting claim that has not been renewed for `unrenewed_ms`. Returns its `valid_for`.
+    async fn valid_for_ms(unrenewed_ms: u64, delay: Delay) -> u64 {
+        let (directory, clock) = (tempfile::tempdir().expect("a directory"), Arc::default());
+        let (node, mut client, [hub, _waiting_room]) = start(&directory, Arc::clone(&clock)).await;
+        let cancel =
+            |id| pb::CancelRequest { request_id: acquire(id).request_id, ..Default::default() };
         let mut waiter = client.clone();
         let grant = async {
             let queue =
@@ -334,32 +406,45 @@ mod tests {
             while node.query(queue).await.expect("a state") != Some(1) {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
+            let now = async || node.query(|state| state.now()).await.expect("a state");
+            let queued_at = now().await;
+            while now().await.since_ms(queued_at) < unrenewed_ms {
+                *clock.0.lock() += Duration::from_millis(500);
+                client.cancel(cancel(9)).await.expect("an answer");
+            }
             client.cancel(cancel(1)).await.expect("an answer");
-            match node_stops {
-                true => node.shutdown().await,
-                false => drop(client.cancel(cancel(2)).await.expect("an answer")),
+            match delay {
+                Delay::Nothing => {}
+                Delay::NodeStops => node.shutdown().await,
+                Delay::LeaseEnds => drop(client.cancel(cancel(2)).await.expect("an answer")),
             }
             tokio::spawn(hub);
         };
-        let (answer, ()) = tokio::join!(waiter.acquire(acquire(2)), grant);
+        let both = async { tokio::join!(waiter.acquire(acquire(2)), grant) };
+        let (answer, ()) =
+            tokio::time::timeout(Duration::from_secs(60), both).await.expect("in time");
         node.shutdown().await;
-        answer_from_lease(&answer.expect("granted").into_inner().lease.expect("a lease"))
-            .expect("valid")
+        let lease = answer.expect("granted").into_inner().lease.expect("a lease");
+        answer_from_lease(&lease).expect("valid").valid_for_ms
+    }
+
+    #[tokio::test]
+    async fn a_granted_waiter_needs_a_renewal_only_if_it_has_missed_one() {
+        assert_eq!(valid_for_ms(0, Delay::NodeStops).await, 3_600_000);
+        assert!(valid_for_ms(16_000, Delay::Nothing).await >= 3_616_000);
     }
 
     #[tokio::test]
     async fn a_granted_waiter_keeps_its_old_deadline_if_the_renewal_fails() {
-        for node_stops in [false, true] {
-            let granted =
-                tokio::time::timeout(Duration::from_secs(60), grant_without_renewal(node_stops));
-            assert_eq!(granted.await.expect("in time").valid_for_ms, LeaseTtl::WAITING_MAX.as_ms());
+        for delay in [Delay::NodeStops, Delay::LeaseEnds] {
+            assert_eq!(valid_for_ms(16_000, delay).await, LeaseTtl::WAITING_MAX.as_ms());
         }
     }
 
     #[tokio::test]
     async fn a_waiting_call_that_gets_no_events_ends_with_its_wait_or_with_the_waiting_room() {
         let directory = tempfile::tempdir().expect("a directory");
-        let (node, mut client, [_hub, waiting_room]) = start(&directory).await;
+        let (node, mut client, [_hub, waiting_room]) = start(&directory, Arc::default()).await;
         let mut problem_of = async |request: pb::AcquireRequest| {
             let answer = tokio::time::timeout(Duration::from_secs(60), client.acquire(request));
             Problem::from(&answer.await.expect("in time").expect_err("the resource is held"))

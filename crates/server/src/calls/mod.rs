@@ -4,6 +4,7 @@
 
 pub(crate) mod acquire;
 pub(crate) mod admin;
+mod batch;
 mod commands;
 mod diagnostics;
 mod interventions;

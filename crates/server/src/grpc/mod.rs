@@ -13,8 +13,10 @@ use leasehold_api::pb::admin::v1::witness_service_server::{WitnessService, Witne
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::cluster_service_server::{ClusterService, ClusterServiceServer};
 use leasehold_api::pb::lease::v1::lease_service_server::{LeaseService, LeaseServiceServer};
+use leasehold_api::{LEADER_ID_HEADER, Problem};
 use leasehold_host::{Routes, timeout_of};
 use leasehold_limits::table::MESSAGE_BYTES;
+use leasehold_raft::Member;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::calls::acquire::acquire;
@@ -55,7 +57,19 @@ macro_rules! routes {
 impl Grpc {
     async fn command<C: LeaseCommand>(&self, request: Request<C>) -> Reply<C::Response> {
         let context = self.0.protection.context(&request);
-        Ok(Response::new(self.0.command(context, request.into_inner()).await?))
+        self.with_leader_id(self.0.command(context, request.into_inner()).await)
+    }
+
+    /// Builds the reply. A follower adds the leader's id, because the client saves a round trip by
+    /// calling the leader.
+    fn with_leader_id<T>(&self, answer: Result<T, Problem>) -> Reply<T> {
+        let mut reply = answer.map(Response::new).map_err(Status::from);
+        let leader = self.0.cluster.borrow().leader.as_ref().map(Member::node_id);
+        if let Some(leader) = leader.filter(|leader| *leader != self.0.node.own().node_id()) {
+            let metadata = reply.as_mut().map_or_else(Status::metadata_mut, Response::metadata_mut);
+            metadata.insert(LEADER_ID_HEADER, leader.0.into());
+        }
+        reply
     }
 }
 
@@ -72,7 +86,12 @@ routes! {
 
     async fn acquire(&self, request: Request<pb::AcquireRequest>) -> Reply<pb::AcquireResponse> {
         let (context, timeout) = (self.0.protection.context(&request), timeout_of(&request));
-        Ok(Response::new(acquire(&self.0, context, request.into_inner(), timeout).await?))
+        self.with_leader_id(acquire(&self.0, context, request.into_inner(), timeout).await)
+    }
+
+    async fn batch(&self, request: Request<pb::BatchRequest>) -> Reply<pb::BatchResponse> {
+        let context = self.0.protection.context(&request);
+        self.with_leader_id(self.0.call(context, request.into_inner()).await)
     }
 
     async fn renew(&self, request: Request<pb::RenewRequest>) -> Reply<pb::RenewResponse> {

@@ -233,6 +233,7 @@ mod tests {
             ttl: LeaseTtl::from_ms(60_000).expect("a ttl"),
             wait: WaitLimit::from_ms(60_000).expect("a wait"),
             caller: Caller::NODE,
+            predecessor: None,
             terms: Default::default(),
             principal: Default::default(),
             connection: Default::default(),

@@ -102,6 +102,7 @@ async fn follow(cluster: &Cluster, case: Case) {
         slots,
         lock_delay: Some(wire(LONG_TTL * 2)),
         hold_at_least: None,
+        predecessor_id: Default::default(),
         note: "first".into(),
     }));
     let let_in = async {
@@ -264,7 +265,8 @@ async fn follow(cluster: &Cluster, case: Case) {
         },
     ];
     if let Some(pushed) = pushed {
-        let grant = pb::Event { request_id, proof: Some(proof), ..events[1].clone() };
+        let valid_for = pushed.valid_for.filter(|it| std(Some(*it)) > TTL_IN_QUEUE);
+        let grant = pb::Event { request_id, proof: Some(proof), valid_for, ..events[1].clone() };
         assert_eq!(pb::Event { revision: 0, ..pushed }, grant);
     }
     let (events, mut seen) = (&events[usize::from(!waits)..], Vec::new());

@@ -1,5 +1,6 @@
 //! The gRPC services. They only move messages between the network and the [`Pipeline`].
 
+mod write_batch;
 mod write_stream;
 
 use std::sync::Arc;
@@ -83,7 +84,20 @@ impl StoreService for Service {
         &self,
         request: Request<Streaming<pb::WriteStreamRequest>>,
     ) -> Reply<Self::WriteStreamStream> {
-        Ok(Response::new(write_stream::serve(&self.pipeline, self.stopping.clone(), request)?))
+        let (context, stopping) =
+            (self.pipeline.protection.context(&request), self.stopping.clone());
+        let requests = request.into_inner().boxed();
+        Ok(Response::new(write_stream::serve(&self.pipeline, stopping, context, requests)?))
+    }
+
+    async fn write_batch(
+        &self,
+        request: Request<pb::WriteBatchRequest>,
+    ) -> Reply<pb::WriteBatchResponse> {
+        let (context, stopping) =
+            (self.pipeline.protection.context(&request), self.stopping.clone());
+        let results = write_batch::serve(&self.pipeline, stopping, context, request.into_inner());
+        Ok(Response::new(pb::WriteBatchResponse { results: results.await? }))
     }
 
     async fn get(&self, request: Request<pb::GetRequest>) -> Reply<pb::GetResponse> {

@@ -16,7 +16,7 @@ use leasehold_api::{Failure, Problem};
 use leasehold_host::{Context, HeldBytes, STREAM_BYTES};
 use leasehold_types::{BadField, Fault, ResourceName};
 use tokio_util::sync::CancellationToken;
-use tonic::{Request, Status, Streaming};
+use tonic::Status;
 
 use crate::engine::queue::{PendingOutcome, StreamState, broken_stream};
 use crate::pipeline::{FencedWrite, Pipeline, RequestInfo};
@@ -31,6 +31,7 @@ const BYTES_PER_RESPONSE: usize = 1 << 10;
 /// charged separately.
 const DECODED_BYTES_MAX: usize = 96 << 10;
 
+pub(super) type Requests = BoxStream<'static, Result<pb::WriteStreamRequest, Status>>;
 pub(super) type Answers = BoxStream<'static, Result<pb::WriteStreamResponse, Status>>;
 /// The number of an attempt, and its write, which was either queued or refused.
 type Attempt = (u64, RequestInfo, Result<Queued, Box<Problem>>, HeldBytes);
@@ -39,7 +40,7 @@ type Queued = (PendingOutcome, ResourceName, Testimony);
 
 struct Reader {
     shared: Arc<(Arc<Pipeline>, Context)>,
-    requests: Streaming<pb::WriteStreamRequest>,
+    requests: Requests,
     state: Arc<StreamState>,
     /// The run of the database in which the stream's tokens were confirmed.
     run: Option<u64>,
@@ -53,12 +54,12 @@ struct Reader {
 pub(super) fn serve(
     pipeline: &Arc<Pipeline>,
     stopping: CancellationToken,
-    request: Request<Streaming<pb::WriteStreamRequest>>,
+    context: Context,
+    requests: Requests,
 ) -> Result<Answers, Problem> {
-    let context = pipeline.protection.context(&request);
     context.authorize(&STORE_WRITE_STREAM, "")?;
     context.call.add_overhead(STREAM_BYTES)?;
-    let (end, requests) = (end(context.clone(), stopping).boxed(), request.into_inner());
+    let end = end(context.clone(), stopping).boxed();
     let shared = Arc::new((pipeline.clone(), context));
     let reader = Reader {
         shared: shared.clone(),
@@ -110,7 +111,7 @@ impl Reader {
         let request = tokio::select! {
             biased;
             problem = &mut self.end => return Err(problem.into()),
-            request = self.requests.message() => request?,
+            request = self.requests.next() => request.transpose()?,
         };
         let Some(pb::WriteStreamRequest { attempt, write }) = request else { return Ok(None) };
         let (held, ticket) =

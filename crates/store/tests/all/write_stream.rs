@@ -111,6 +111,39 @@ async fn a_stream_processes_writes_in_order_and_stays_open_after_refusals() {
 }
 
 #[tokio::test]
+async fn a_batch_is_applied_in_order_and_each_write_has_its_own_result() {
+    use pb::write_result::Result::{Failed, Written};
+    let dir = temporary();
+    let mut store = start(config(&dir)).await;
+    let compare = pb::Mutation { expected_version: Some(9), ..put("log", "gone") };
+    let mut writes = vec![write("r", 7, 1, [compare]), write("r", 0, 1, [])];
+    writes.extend((2..=255).map(|sequence| write("r", 7, sequence, [append("log", "x")])));
+    let mut reasons = async |writes| {
+        let response = store.client.write_batch(pb::WriteBatchRequest { writes }).await?;
+        let reason = |item: pb::WriteResult| match item.result.expect("a result") {
+            Written(_) => "OK".to_owned(),
+            Failed(failure) => failure.reason,
+        };
+        Ok(Vec::from_iter(response.into_inner().results.into_iter().map(reason)))
+    };
+    let first = reasons(writes.clone()).await.expect("answers");
+    assert_eq!(first, [&["VERSION_MISMATCH", "BAD_FIELD"], &["OK"; 254][..]].concat());
+    let retry = reasons(writes[253..].to_vec()).await.expect("answers");
+    assert_eq!(retry, ["STALE_SEQUENCE", "STALE_SEQUENCE", "OK"]);
+    let large = pb::WriteRequest { mutations: vec![delete("log"); 501], ..write("r", 7, 999, []) };
+    for writes in [Vec::new(), vec![write("r", 8, 1, []); 257], vec![large; 2]] {
+        assert_refused(
+            &reasons(writes).await.expect_err("refuses"),
+            Code::InvalidArgument,
+            "BAD_FIELD",
+        );
+    }
+    let log = store.client.get(get("r", "log")).await.expect("answers").into_inner().entry;
+    assert_eq!(log.map(|entry| entry.value.len()), Some(254));
+    store.stop().await.expect("stops");
+}
+
+#[tokio::test]
 async fn an_oversized_message_fails_the_stream_after_pending_responses() {
     let dir = temporary();
     let mut store = start(config(&dir)).await;

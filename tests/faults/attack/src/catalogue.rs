@@ -443,6 +443,13 @@ pub(crate) static ATTACKS: &[Attack] = &[
         ..DEFAULT
     },
     Attack {
+        name: "flood-batches",
+        description: "100 connections send batches of 1,000 acquires",
+        minimum: &[("requests", 100)],
+        run: |target| Box::pin(floods::flood_requests(target, floods::BATCH)),
+        ..DEFAULT
+    },
+    Attack {
         name: "flood-gets",
         description: "100 connections send reads of one resource",
         minimum: &[("requests", 2_000)],

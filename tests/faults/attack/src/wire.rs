@@ -16,6 +16,7 @@ use crate::target::{Protocol, Target};
 use crate::{Outcome, http1};
 
 pub(crate) const ACQUIRE: &str = "/leasehold.lease.v1.LeaseService/Acquire";
+pub(crate) const BATCH: &str = "/leasehold.lease.v1.LeaseService/Batch";
 pub(crate) const CANCEL: &str = "/leasehold.lease.v1.LeaseService/Cancel";
 pub(crate) const GET: &str = "/leasehold.lease.v1.LeaseService/Get";
 pub(crate) const LIST: &str = "/leasehold.lease.v1.LeaseService/List";

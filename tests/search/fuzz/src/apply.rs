@@ -149,6 +149,7 @@ fn command(op: &Op) -> Command {
             ttl: LeaseTtl::from_ms(1 + u64::from(*ttl) * 100).expect("a ttl"),
             wait: WaitLimit::from_ms(u64::from(*wait) * 64).expect("a wait"),
             caller: self::caller(*caller),
+            predecessor: None,
             terms: terms(resource / 4),
             principal: Default::default(),
             connection: Default::default(),

@@ -193,7 +193,7 @@ impl Harness {
                 let grant = self.about.get(&request).filter(|_| *which >= 128).map(|resource| {
                     let (token, ttl) = (token_of(4), LeaseTtl::from_ms(10_000).expect("a ttl"));
                     self.tokens.insert((resource.clone(), token));
-                    PushedGrant { token, slot: None, ttl, proof: None }
+                    PushedGrant { token, slot: None, ttl, proof: None, valid_for: Duration::ZERO }
                 });
                 self.claims.on_push(request, grant, now);
             }
@@ -392,6 +392,7 @@ fn acquire_request(key: u64, ttl: u16, wait: u16) -> Acquire {
         ttl: LeaseTtl::from_ms(u64::from(ttl) + 1).expect("a ttl"),
         wait: WaitLimit::from_ms(wait.into()).expect("a wait"),
         caller: Caller::NODE,
+        predecessor: None,
         terms: Default::default(),
         principal: Default::default(),
         connection: Default::default(),

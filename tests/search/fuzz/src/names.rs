@@ -95,6 +95,7 @@ fn acquire(resource: ResourceName, number: u128) -> Command {
         ttl: LeaseTtl::MAX,
         wait: WaitLimit::NONE,
         caller: Caller::NODE,
+        predecessor: None,
         terms: Default::default(),
         principal: Default::default(),
         connection: Default::default(),

@@ -96,6 +96,7 @@ pub(crate) fn acquire(request: u8, config: &Config, waits: bool) -> Command {
         ttl: LeaseTtl::from_ms(config.ttl_ms).expect("the configuration has a ttl within bounds"),
         wait: WaitLimit::from_ms(wait_ms).expect("the configuration has a wait within bounds"),
         caller: Caller::NODE,
+        predecessor: None,
         terms: Default::default(),
         principal: Default::default(),
         connection: Default::default(),

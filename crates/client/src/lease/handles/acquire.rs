@@ -19,7 +19,7 @@ use crate::lease::handles::nesting::outer_leases;
 use crate::lease::rules::claim::WorkReport;
 use crate::lease::rules::claims::ClaimKey;
 use crate::lease::session::held::HeldLease;
-use crate::lease::session::{EndRequest, Request, SessionHandle};
+use crate::lease::session::{EndRequest, Request};
 use crate::transport::identity::Purpose;
 
 /// The default ttl. The cluster's `ttl_max` is used instead if it is lower.
@@ -304,20 +304,28 @@ impl<T> AcquireBuilder<T> {
     async fn claim_within(&self, resource: &str, wait: Duration) -> Result<LeaseGuard, Error> {
         let runtime = &self.client.config().runtime;
         let (began, ttl) = (runtime.now(), self.ttl_or_default());
-        match self.claim_with(resource, ttl, wait).await {
-            Err(Error::Refused(Refusal::TtlTooLong { ttl_max_ms, .. }))
-                if self.ttl.is_none() && Duration::from_millis(ttl_max_ms) < ttl =>
-            {
-                let left = wait.saturating_sub(runtime.now() - began);
-                let again = self.claim_with(resource, Duration::from_millis(ttl_max_ms), left);
-                // Boxed, because this future is large and most calls do not need it.
-                Box::pin(self.in_time(began, again)).await
-            }
-            outcome => outcome,
-        }
+        let outcome = self.claim_with(resource, ttl, wait).await;
+        let Some(ttl) = outcome.as_ref().err().and_then(|error| self.shorter_ttl(ttl, error))
+        else {
+            return outcome;
+        };
+        let again = self.claim_with(resource, ttl, wait.saturating_sub(runtime.now() - began));
+        // Boxed, because this future is large and most calls do not need it.
+        Box::pin(self.in_time(began, again)).await
     }
 
-    fn request(&self, resource: &str, ttl: Duration, wait: Duration) -> Result<Acquire, BadField> {
+    /// The ttl for another try, if the cluster has refused `ttl`, and the application has set none.
+    pub(crate) fn shorter_ttl(&self, ttl: Duration, error: &Error) -> Option<Duration> {
+        let Error::Refused(Refusal::TtlTooLong { ttl_max_ms, .. }) = error else { return None };
+        Some(Duration::from_millis(*ttl_max_ms)).filter(|max| self.ttl.is_none() && *max < ttl)
+    }
+
+    pub(crate) fn request(
+        &self,
+        resource: &str,
+        ttl: Duration,
+        wait: Duration,
+    ) -> Result<Acquire, BadField> {
         let config = self.client.config();
         let acquire = Acquire {
             resource: ResourceName::new(resource)?,
@@ -328,6 +336,7 @@ impl<T> AcquireBuilder<T> {
             request: RequestId::from_bytes(config.random.draw()),
             ttl: LeaseTtl::from_duration(ttl)?,
             wait: WaitLimit::from_duration(wait)?,
+            predecessor: None,
             terms: ClaimOptions {
                 kind: self.kind.clone()?,
                 lock_delay: LockDelay::from_duration(self.lock_delay)?,
@@ -348,32 +357,18 @@ impl<T> AcquireBuilder<T> {
         ttl: Duration,
         wait: Duration,
     ) -> Result<LeaseGuard, Error> {
-        let acquire = self.request(resource, ttl, wait)?;
-        let notice = self.notice.unwrap_or(ttl / 10);
+        self.submit(self.request(resource, ttl, wait)?).await?.outcome().await
+    }
+
+    /// Passes a claim to the background task, which sends the claims in the order it gets them.
+    pub(crate) async fn submit(&self, acquire: Acquire) -> Result<PendingClaim<'_>, Error> {
+        let notice = self.notice.unwrap_or(acquire.ttl.as_duration() / 10);
         let (reply, answer) = oneshot::channel();
-        let session = self.client.session();
-        let key = self.client.next_key();
-        session
-            .requests
-            .send(Request { key, acquire, notice, reply })
-            .await
-            .map_err(|_| shutdown_error())?;
-        let mut pending = PendingClaim { key, session: Some(session) };
-        let outcome = answer.await.unwrap_or_else(|_| Err(shutdown_error()));
-        // The claim of a closed client stays pending, so that it is released.
-        if outcome.is_ok() && self.client.is_closed() {
-            return Err(Error::Closed);
-        }
-        pending.session = None;
-        match outcome {
-            Ok(lease) => {
-                Ok(LeaseGuard::new(lease, self.client.clone(), !self.hold_at_least.is_zero()))
-            }
-            Err(Error::Fault(fault)) => {
-                Err(self.client.identity().explain(fault, Purpose::Claim).into())
-            }
-            Err(refusal) => Err(refusal),
-        }
+        let (client, key) = (&self.client, self.client.next_key());
+        let request = Request { key, acquire, notice, reply };
+        client.session().requests.send(request).await.map_err(|_| shutdown_error())?;
+        let has_hold_at_least = !self.hold_at_least.is_zero();
+        Ok(PendingClaim { client, key: Some(key), answer, has_hold_at_least })
     }
 }
 
@@ -411,21 +406,41 @@ impl IntoFuture for AcquireBuilder {
     }
 }
 
-/// Cancels the claim if the application drops the future before the response arrives. If the claim
-/// was granted in the meantime, this releases the lease.
-struct PendingClaim<'a> {
-    key: ClaimKey,
-    session: Option<&'a SessionHandle>,
+/// A claim without a result. Dropping it cancels the claim. If the claim was granted in the
+/// meantime, this releases the lease.
+pub(crate) struct PendingClaim<'a> {
+    client: &'a Client,
+    /// `None` once the claim has a result.
+    key: Option<ClaimKey>,
+    answer: oneshot::Receiver<Result<Arc<HeldLease>, Error>>,
+    has_hold_at_least: bool,
+}
+
+impl PendingClaim<'_> {
+    pub(crate) async fn outcome(mut self) -> Result<LeaseGuard, Error> {
+        let outcome = (&mut self.answer).await.unwrap_or_else(|_| Err(shutdown_error()));
+        // The claim of a closed client stays pending, so that it is released.
+        if outcome.is_ok() && self.client.is_closed() {
+            return Err(Error::Closed);
+        }
+        self.key = None;
+        match outcome {
+            Ok(lease) => Ok(LeaseGuard::new(lease, self.client.clone(), self.has_hold_at_least)),
+            Err(Error::Fault(fault)) => {
+                Err(self.client.identity().explain(fault, Purpose::Claim).into())
+            }
+            Err(refusal) => Err(refusal),
+        }
+    }
 }
 
 impl Drop for PendingClaim<'_> {
     fn drop(&mut self) {
-        if let Some(session) = self.session {
-            session.end(EndRequest::Release {
-                key: self.key,
-                report: WorkReport::UNUSED,
-                reply: None,
-            });
+        if let Some(key) = self.key {
+            // Closed first, so that the task skips a request that it reads after this release.
+            self.answer.close();
+            let release = EndRequest::Release { key, report: WorkReport::UNUSED, reply: None };
+            self.client.session().end(release);
         }
     }
 }

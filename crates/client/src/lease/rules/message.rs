@@ -88,7 +88,7 @@ impl Reply {
     }
 }
 
-/// A grant that a node has pushed. It does not include the lease's validity.
+/// A grant that a node has pushed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "fuzz", expect(missing_docs, reason = "the fields are those of a lease"))]
 pub struct PushedGrant {
@@ -96,4 +96,6 @@ pub struct PushedGrant {
     pub slot: Option<u32>,
     pub ttl: LeaseTtl,
     pub proof: Option<GrantProof>,
+    /// The time from the grant to the lease's deadline.
+    pub valid_for: Duration,
 }

@@ -15,7 +15,10 @@
 //! requires that the clock is read before the request is sent, and that
 //! [`Reading::holder_elapsed_since`] never counts too little time.
 //!
-//! This module has no IO or timers. A pushed event can never extend the validity.
+//! A pushed grant counts from the send time of a request that found the claim still queued, because
+//! the grant came after that request.
+//!
+//! This module has no IO or timers.
 
 use std::time::Duration;
 

@@ -82,6 +82,7 @@ fn acquire_to_wire(acquire: &Acquire) -> pb::AcquireRequest {
         lock_delay: (!lock_delay.is_none()).then(|| duration_from_ms(lock_delay.as_ms())),
         hold_at_least: (!hold_at_least.is_none()).then(|| duration_from_ms(hold_at_least.as_ms())),
         note: note.as_str().to_owned(),
+        predecessor_id: acquire.predecessor.map(id_to_wire).unwrap_or_default(),
     }
 }
 
@@ -115,6 +116,10 @@ pub(crate) fn node_message(response: pb::SessionResponse) -> Result<NodeMessage,
                     slot: event.slot,
                     ttl: LeaseTtl::from_duration(std_from_duration("ttl", ttl)?)?,
                     proof: GrantProof::from_optional(proof)?,
+                    valid_for: std_from_duration(
+                        "valid_for",
+                        &event.valid_for.unwrap_or_default(),
+                    )?,
                 }),
                 _ => None,
             };

@@ -179,6 +179,7 @@ impl Network {
                 slot: lease.slot,
                 ttl: Some(duration_from_ms(lease.ttl.as_ms())),
                 proof: lease.proof.map(proof_to_wire),
+                valid_for: Some(duration_from_ms(lease.valid_for_ms)),
                 ..pb::Event::default()
             };
             self.push(event, now);

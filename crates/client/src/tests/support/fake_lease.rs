@@ -53,6 +53,8 @@ pub struct Faults {
     pub watches_hang: bool,
     /// Does not push grant events.
     pub no_pushes: bool,
+    /// The node acts as if each predecessor had been granted, and had ended just afterwards.
+    pub ignores_predecessors: bool,
     /// Refuses new streams, Status and List.
     pub down: bool,
     /// Refuses new streams with [`not_authenticated`].
@@ -324,12 +326,25 @@ impl FakeCluster {
         }
         let lost = faults.answers_to_lose > 0;
         faults.answers_to_lose = faults.answers_to_lose.saturating_sub(1);
-        let answer = shared.apply(&command, now);
+        let answer = match faults.ignores_predecessors || shared.is_predecessor_held(&command) {
+            true => shared.apply(&command, now),
+            false => {
+                Reply::Failed { problem: Refusal::PredecessorNotHeld.into(), retry_after: None }
+            }
+        };
         (!lost).then_some(answer)
     }
 }
 
 impl Shared {
+    fn is_predecessor_held(&self, command: &Command) -> bool {
+        let Command::Acquire(ask) = command else { return true };
+        ask.predecessor.is_none_or(|id| {
+            let claim = self.by_request.get(&id).and_then(|name| self.resources[name].answer(id));
+            claim.is_some_and(|it| matches!(it.state, leasehold_types::ClaimState::Held { .. }))
+        })
+    }
+
     fn apply(&mut self, command: &Command, now: u64) -> Reply {
         for model in self.resources.values_mut() {
             model.advance_to(now);
@@ -466,6 +481,13 @@ impl LeaseService for FakeNode {
             })),
             _ => Err(Status::internal("an odd answer")),
         }
+    }
+
+    async fn batch(
+        &self,
+        _: Request<pb::BatchRequest>,
+    ) -> Result<Response<pb::BatchResponse>, Status> {
+        Err(Status::unimplemented("the library uses sessions"))
     }
 
     async fn renew(

@@ -259,6 +259,13 @@ impl StoreService for FakeStore {
         Err(Status::unimplemented("the library writes only on streams"))
     }
 
+    async fn write_batch(
+        &self,
+        _: Request<pb::WriteBatchRequest>,
+    ) -> Result<Response<pb::WriteBatchResponse>, Status> {
+        Err(Status::unimplemented("the library writes only on streams"))
+    }
+
     /// As in a real store, all writes after a fault fail too.
     async fn write_stream(
         &self,

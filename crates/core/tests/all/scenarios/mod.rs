@@ -8,4 +8,5 @@ mod owners;
 mod reading;
 mod request_ids;
 mod version_2;
+mod version_3;
 mod waiting;

@@ -75,8 +75,8 @@ fn the_ttl_of_a_waiting_claim_is_capped() {
         (20_000, &[renew(&[], &["cy"])], &["cy waits at 2 for 30000"]),
         // Bob has not renewed his claim.
         (30_000, &[PULSE], &["pulsed", "-> bob expired"]),
-        // The grant does not change the deadline. The first renewal then sets it to a full ttl from
-        // now.
+        // Cy has missed a renewal, so the grant does not change the deadline. The first renewal then
+        // sets it to a full ttl from now.
         (40_000, &[release("lock", 1)], &["released", "-> ann released", "-> cy #2 until 50000"]),
         (45_000, &[renew(&[2], &[])], &["cy held #2 for 60000"]),
     ]);

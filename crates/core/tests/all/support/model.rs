@@ -369,7 +369,11 @@ impl Model {
             if due(&self.claims[index]) <= self.now {
                 self.expire(index, events);
             } else if self.fits(resource, self.claims[index].terms.kind) {
-                let claim = self.claims.remove(index);
+                let mut claim = self.claims.remove(index);
+                // The claim gets the rest of its ttl, unless it has missed a renewal.
+                if claim.ttl > 30_000 && self.now + 15_000 <= claim.deadline {
+                    claim.deadline += claim.ttl - 30_000;
+                }
                 let waited_ms = self.now - claim.joined;
                 self.claims.push(claim);
                 self.grant(self.claims.len() - 1, events);
@@ -581,6 +585,10 @@ impl Model {
         }
         if let Some(why) = self.why_ended(&acquire.request) {
             return Err(Refusal::Ended { why });
+        }
+        let is_held = |id| self.live(id).is_some_and(|index| self.claims[index].lease.is_some());
+        if !acquire.predecessor.as_ref().is_none_or(is_held) {
+            return Err(Refusal::PredecessorNotHeld);
         }
         if acquire.ttl > self.settings.ttl_max {
             let (ttl_ms, ttl_max_ms) = (acquire.ttl.as_ms(), self.settings.ttl_max.as_ms());

@@ -68,6 +68,7 @@ pub(crate) fn acquire_request(who: &str) -> Acquire {
         request: request(name),
         ttl: ttl(10_000),
         wait: WaitLimit::NONE,
+        predecessor: None,
         terms: ClaimOptions::default(),
         caller: caller(1),
         principal: Default::default(),

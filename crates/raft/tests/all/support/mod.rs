@@ -290,6 +290,7 @@ pub fn acquire(resource: &str, ttl_ms: u64) -> Command {
         ttl: LeaseTtl::from_ms(ttl_ms).expect("a ttl"),
         wait: WaitLimit::NONE,
         caller: Caller::NODE,
+        predecessor: None,
         terms: Default::default(),
         principal: Default::default(),
         connection: Default::default(),

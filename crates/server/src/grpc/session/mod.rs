@@ -505,7 +505,8 @@ impl Session {
         let mut pushed = event_to_wire(event);
         if is_known == Some(true) {
             pushed.request_id = id_to_wire(event.request);
-            if let EventKind::Granted { token, .. } = event.kind {
+            if let EventKind::Granted { token, deadline, .. } = event.kind {
+                pushed.valid_for = Some(duration_from_ms(deadline.since_ms(event.at)));
                 let fenced_as = event.resource.fenced_as(event.slot);
                 let proof = self.pipeline.prover.proof(&fenced_as, token, event.lease_kind);
                 pushed.proof = Some(proof.map(proof_to_wire).unwrap_or_default());

@@ -25,6 +25,16 @@ pub(crate) const ACQUIRE: FloodRequest = FloodRequest {
     resets: false,
     in_flight_max: 100,
 };
+pub(crate) const BATCH: FloodRequest = FloodRequest {
+    method: wire::BATCH,
+    message: || {
+        let claim = |_| acquire(&random_resource(), 0, Duration::from_secs(1));
+        let acquires = (0..leasehold_api::BATCH_ITEMS_MAX).map(claim).collect();
+        wire::framed(&pb::BatchRequest { cancels: Vec::new(), acquires })
+    },
+    resets: false,
+    in_flight_max: 4,
+};
 pub(crate) const GET: FloodRequest = FloodRequest {
     method: wire::GET,
     message: || wire::framed(&pb::GetRequest { resource: random_resource() }),

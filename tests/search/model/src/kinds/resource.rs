@@ -148,6 +148,7 @@ impl Resource {
             request: id(request),
             ttl: LeaseTtl::from_ms(TICKS * TICK_MS).expect("a ttl"),
             wait: WaitLimit::MAX,
+            predecessor: None,
             terms: ClaimOptions {
                 kind,
                 lock_delay: lock_delay.expect("short"),

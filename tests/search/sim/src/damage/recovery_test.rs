@@ -196,6 +196,7 @@ fn fresh_acquire() -> Acquire {
         ttl: LeaseTtl::from_ms(60_000).expect("a valid ttl"),
         wait: WaitLimit::NONE,
         caller: Caller::NODE,
+        predecessor: None,
         terms: Default::default(),
         principal: Default::default(),
         connection: Default::default(),

@@ -28,8 +28,7 @@ use leasehold_history::record::{
 const RESOURCES: u32 = 2;
 const PREFIX: &str = "probe/";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
-/// Longer than the maximum ttl of a waiting claim, so the node must renew the lease before it
-/// responds.
+/// Longer than the maximum ttl of a waiting claim, so that the grant extends the deadline.
 const LONG_TTL: Duration = Duration::from_millis(LeaseTtl::WAITING_MAX.as_ms() + 5_000);
 
 /// A client that sends single requests to any node.
@@ -103,6 +102,7 @@ impl Prober {
             slots: terms.slots.unwrap_or_default(),
             lock_delay: Some(duration_from_std(Duration::from_millis(terms.lock_delay_ms))),
             hold_at_least: None,
+            predecessor_id: Default::default(),
             note: String::new(),
         };
         let mut call = Acquire {

@@ -22,8 +22,8 @@
 //! * A routine renewal allows the node a commit delay, so that many renewals share a log entry. It
 //!   is sent earlier by that delay, so the time that is left for retries stays the same.
 //! * A granted claim becomes `Held` only when a response shows that at least half of the ttl is
-//!   left. For a pushed grant, the validity comes from the last response received while queued. If
-//!   less is left, the claim is renewed first. If the cause is network delay, the claim is renewed
+//!   left. For a pushed grant, the validity counts from the last request that found the claim
+//!   queued. If less is left, the claim is renewed first. If the cause is network delay, the claim is renewed
 //!   only once, because the link may always be this slow.
 //! * The application learns that a lease is lost before the Release is sent. The loss is final,
 //!   even if the cluster still has the lease. The client then releases the lease, so that the next
@@ -158,6 +158,8 @@ pub(crate) struct Claim {
     /// How long before expiry the holder gets a stop notice. Zero after the notice.
     notice: Duration,
     renewals: Renewals,
+    /// The send time of a request that has found the claim in the queue. The grant is later.
+    queued_at: Option<Reading>,
     /// When a grant first arrived with less than half of its ttl left.
     aged_grant_at: Option<Reading>,
     /// When the current request id was first sent.
@@ -290,6 +292,7 @@ impl Claim {
             validity: None,
             notice,
             renewals: Renewals::Unlimited,
+            queued_at: None,
             aged_grant_at: None,
             first_sent: None,
             unsettled: 0,
@@ -606,7 +609,7 @@ impl Claim {
         self.phase = Phase::Acquiring;
         self.ttl = self.acquire.ttl;
         self.validity = None;
-        self.aged_grant_at = None;
+        (self.queued_at, self.aged_grant_at) = (None, None);
         self.first_sent = None;
         (self.unsettled, self.was_accepted) = (0, false);
         self.in_flight = None;

@@ -124,21 +124,27 @@ impl Claim {
         }
     }
 
-    /// Handles a pushed event. A grant does not change the claim's deadline, so the lease inherits
-    /// the validity of the waiting claim.
+    /// Handles a pushed event. A grant never shortens the claim's deadline, so the lease inherits
+    /// the validity of the waiting claim, unless the event proves a longer one.
     pub(crate) fn on_push(&mut self, grant: Option<PushedGrant>, step: &mut Step<'_>) {
-        let (Some(grant), Some(validity), Phase::Accepted) = (grant, self.validity, &self.phase)
+        let (Some(grant), Some(mut validity), Phase::Accepted) =
+            (grant, self.validity, &self.phase)
         else {
             return self.renew_soon(step);
         };
         let is_fresh = !validity.is_uncertain() && !validity.renew_at().has_come(&step.now);
-        if !is_fresh || validity.bound().remaining(&step.now) < grant.ttl.as_duration() / 2 {
+        let ttl = grant.ttl.as_duration();
+        let proven = self.queued_at.map(|sent| Validity::proven(sent, grant.valid_for, ttl));
+        let is_extended = proven.is_some_and(|proven| validity.extend_to(proven, &step.now));
+        if !is_fresh || validity.bound().remaining(&step.now) < ttl / 2 {
             return self.renew_soon(step);
         }
         self.validity = Some(validity.with_proof(grant.proof));
         let has_short_deadline = std::mem::replace(&mut self.ttl, grant.ttl) != grant.ttl;
         self.hold(grant.token, grant.slot, step.now, step);
-        if has_short_deadline {
+        if is_extended {
+            self.schedule_renewal(step);
+        } else if has_short_deadline {
             self.renew_soon(step);
         }
     }
@@ -218,6 +224,9 @@ impl Claim {
             return;
         }
         self.update_validity(sent, answer, step);
+        if matches!(answer.state, ClaimState::Waiting { .. }) {
+            self.queued_at = Some(sent);
+        }
         match (&self.phase, answer.state) {
             (Phase::Acquiring | Phase::Accepted, _) if answer.is_revoked => {
                 return self.cancel_then(AfterEnd::Reacquire, step);

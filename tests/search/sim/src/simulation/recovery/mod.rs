@@ -59,6 +59,7 @@ fn claim(number: u8, resource: &str, ttl: Duration, wait: Duration) -> Acquire {
         ttl: LeaseTtl::from_ms(ms(ttl)).expect("a ttl"),
         wait: WaitLimit::from_ms(ms(wait)).expect("a wait"),
         caller: Caller::NODE,
+        predecessor: None,
         terms: Default::default(),
         principal: Default::default(),
         connection: Default::default(),

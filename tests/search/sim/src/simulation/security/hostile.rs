@@ -151,6 +151,13 @@ impl HostileClients {
             Method::Renew => self.renew().encode_to_vec(),
             Method::Release => self.release().encode_to_vec(),
             Method::Cancel => self.cancel().encode_to_vec(),
+            Method::Batch => {
+                let (cancels, acquires) = match self.rng.bool() {
+                    true => (vec![self.cancel()], Vec::new()),
+                    false => (Vec::new(), vec![self.acquire()]),
+                };
+                lease::BatchRequest { cancels, acquires }.encode_to_vec()
+            }
             Method::SetNote => self.set_note().encode_to_vec(),
             Method::Get => lease::GetRequest { resource: self.lease().resource }.encode_to_vec(),
             Method::List => {
@@ -185,6 +192,9 @@ impl HostileClients {
                     .encode_to_vec()
             }
             Method::Write => self.write().encode_to_vec(),
+            Method::WriteBatch => {
+                store::WriteBatchRequest { writes: vec![self.write()] }.encode_to_vec()
+            }
             Method::WriteStream => {
                 let write = Some(self.write());
                 store::WriteStreamRequest { attempt: self.sent, write }.encode_to_vec()

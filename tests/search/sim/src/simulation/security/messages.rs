@@ -22,6 +22,8 @@ pub(super) enum Method {
     Renew,
     Release,
     Cancel,
+    /// With one item.
+    Batch,
     SetNote,
     Get,
     List,
@@ -31,6 +33,8 @@ pub(super) enum Method {
     ForceRelease,
     Write,
     WriteStream,
+    /// With one write.
+    WriteBatch,
     StoreGet,
     StoreList,
     Status,
@@ -98,6 +102,7 @@ impl Method {
             ("LeaseService", "Renew") => Self::Renew,
             ("LeaseService", "Release") => Self::Release,
             ("LeaseService", "Cancel") => Self::Cancel,
+            ("LeaseService", "Batch") => Self::Batch,
             ("LeaseService", "SetNote") => Self::SetNote,
             ("LeaseService", "Get") => Self::Get,
             ("LeaseService", "List") => Self::List,
@@ -105,6 +110,7 @@ impl Method {
             ("LeaseService", "Session") => Self::Session,
             ("StoreService", "Write") => Self::Write,
             ("StoreService", "WriteStream") => Self::WriteStream,
+            ("StoreService", "WriteBatch") => Self::WriteBatch,
             ("StoreService", "Get") => Self::StoreGet,
             ("StoreService", "List") => Self::StoreList,
             // The two requests have the same wire format.
@@ -128,6 +134,10 @@ impl Method {
             Self::Renew => map_messages(data, |it| command(Command::Renew(it))),
             Self::Release => map_messages(data, |it| command(Command::Release(it))),
             Self::Cancel => map_messages(data, |it| command(Command::Cancel(it))),
+            Self::Batch => map_messages(data, |mut it: lease::BatchRequest| {
+                let acquire = it.acquires.pop().map(|it| Command::Acquire(Box::new(it)));
+                acquire.or(it.cancels.pop().map(Command::Cancel)).map(command).unwrap_or_default()
+            }),
             Self::SetNote => map_messages(data, |it| command(Command::SetNote(it))),
             Self::Get => map_messages(data, |it: lease::GetRequest| inspect(it.resource)),
             Self::List => {
@@ -149,6 +159,9 @@ impl Method {
                 needs(Requirement::Resource("force", it.resource))
             }),
             Self::Write => map_messages(data, write),
+            Self::WriteBatch => map_messages(data, |mut it: store::WriteBatchRequest| {
+                it.writes.pop().map(write).unwrap_or_default()
+            }),
             Self::WriteStream => map_messages(data, |it: store::WriteStreamRequest| {
                 RequestSummary { attempt: it.attempt, ..it.write.map(write).unwrap_or_default() }
             }),
@@ -166,10 +179,13 @@ impl Method {
 
     pub(super) fn replies(self, data: Bytes) -> Vec<ResponseSummary> {
         match self {
-            Self::Acquire => map_messages(data, |it: lease::AcquireResponse| ResponseSummary {
-                cluster_id: it.cluster_id,
-                leases: it.lease.into_iter().collect(),
-                ..ResponseSummary::default()
+            Self::Acquire => map_messages(data, acquired),
+            Self::Batch => map_messages(data, batch_item),
+            Self::WriteBatch => map_messages(data, |mut it: store::WriteBatchResponse| {
+                match it.results.pop().and_then(|item| item.result) {
+                    Some(store::write_result::Result::Failed(failure)) => failed(failure.reason),
+                    _ => ResponseSummary::default(),
+                }
             }),
             Self::Poll => map_messages(data, |it: admin::PollResponse| ResponseSummary {
                 proof_key: it.proof_key,
@@ -295,6 +311,25 @@ fn fenced(fence: FencedAccess) -> RequestSummary {
 
 fn forged(token: u64) -> Option<String> {
     (token >= FORGED).then(|| token.to_string())
+}
+
+fn failed(reason: String) -> ResponseSummary {
+    ResponseSummary { reason, ..ResponseSummary::default() }
+}
+
+fn acquired(response: lease::AcquireResponse) -> ResponseSummary {
+    let (cluster_id, leases) = (response.cluster_id, Vec::from_iter(response.lease));
+    ResponseSummary { cluster_id, leases, ..ResponseSummary::default() }
+}
+
+fn batch_item(mut batch: lease::BatchResponse) -> ResponseSummary {
+    use lease::{acquire_result::Result as Acquired, cancel_result::Result as Cancelled};
+    let cancel = batch.cancels.pop().and_then(|item| item.result);
+    match (batch.acquires.pop().and_then(|item| item.result), cancel) {
+        (Some(Acquired::Acquired(response)), _) => acquired(response),
+        (Some(Acquired::Failed(it)), _) | (_, Some(Cancelled::Failed(it))) => failed(it.reason),
+        _ => ResponseSummary::default(),
+    }
 }
 
 fn message(message: Message) -> ResponseSummary {

@@ -65,6 +65,7 @@ fn command(op: &Op) -> Option<Command> {
             ttl: LeaseTtl::from_ms(*ttl_ms).expect("a ttl"),
             wait: WaitLimit::from_ms(*wait_ms).expect("a wait"),
             caller: Caller::NODE,
+            predecessor: None,
             terms: Default::default(),
             principal: Default::default(),
             connection: Default::default(),
