@@ -1,13 +1,18 @@
 //! Acquires several resources: all or none.
 //!
 //! All clients acquire their resources in byte order of the names, which prevents deadlocks.
+//!
+//! The client sends the try-locks for many resources together, as one *round*. Each names the one
+//! before it as its predecessor, so the cluster stops at the first refusal. Thus free resources
+//! cost one commit, and a client never takes a resource while it lacks an earlier one.
 
 use std::collections::BTreeSet;
 use std::future::IntoFuture;
 use std::ops::Deref;
+use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all, select_all};
-use leasehold_types::{BadField, ResourceName};
+use leasehold_types::{Acquire, BadField, Refusal, ResourceName};
 use tokio::time::Instant;
 
 use crate::error::{Error, Loss};
@@ -15,12 +20,16 @@ use crate::lease::handles::acquire::AcquireBuilder;
 use crate::lease::handles::client::Client;
 use crate::lease::handles::guard::LeaseGuard;
 
+/// The limits for the number of claims in a round.
+const ROUND_MIN: usize = 16;
+const ROUND_MAX: usize = 1_000;
+
 impl Client {
     /// Requests leases on all `resources`. The wait limit and the request timeout apply to all of
     /// them together. If one is not granted, the others are released.
     ///
     /// The leases are not granted atomically: the client holds the earlier leases while it waits
-    /// for the next lease.
+    /// for the next lease. Up to 1,000 free resources take as long as one.
     ///
     /// # Errors
     /// Awaiting the builder fails with [`Error::BadField`] if `resources` is empty, or with the
@@ -146,28 +155,89 @@ impl AcquireBuilder<BTreeSet<String>> {
         began: Instant,
         error: &mut Option<Error>,
     ) -> Result<LeaseSet, Error> {
-        let config = self.client.config();
         loop {
             let mut leases = UnusedLeases::default();
-            *error = self.claim_each(began, &mut leases).await.err();
+            *error = self.claim_each(began, &mut leases, error).await.err();
             if error.is_none() && !leases.0.iter().any(LeaseGuard::should_stop) {
                 leases.0.iter().for_each(|lease| lease.deliver(self.max_hold));
                 return Ok(leases.into_set());
             }
-            // If the cluster does not respond, the releases continue in the background.
-            let releases = join_all(leases.0.iter().map(|lease| lease.discard()));
-            config.runtime.timeout(config.request_timeout, releases).await;
+            self.discard(leases).await;
             // Without an error, a lease got a stop notice while the client waited for another.
             // Start over to preserve the lock order.
             error.take().map_or(Ok(()), Err)?;
         }
     }
 
-    async fn claim_each(&self, began: Instant, leases: &mut UnusedLeases) -> Result<(), Error> {
-        for name in &self.target {
-            leases.0.push(self.claim(name, self.client.config().runtime.now() - began).await?);
+    /// Sets `outage` if the cluster has not answered a round, because the wait that follows may
+    /// outlast the deadline.
+    async fn claim_each(
+        &self,
+        began: Instant,
+        leases: &mut UnusedLeases,
+        outage: &mut Option<Error>,
+    ) -> Result<(), Error> {
+        let names = Vec::from_iter(self.target.iter().map(String::as_str));
+        let (mut ttl, mut size) = (self.ttl_or_default(), ROUND_MAX);
+        while let rest @ [_, ..] = &names[leases.0.len()..] {
+            if rest.len() > 1 {
+                let before = leases.0.len();
+                let round = self.try_round(&rest[..size.min(rest.len())], ttl, leases).await;
+                // Rounds shrink under contention, so that the refused claims stay in proportion.
+                size = (2 * (leases.0.len() - before)).clamp(ROUND_MIN, ROUND_MAX);
+                let error = match round {
+                    // The claims were reordered, or the predecessor got a new request id.
+                    Ok(()) | Err(Error::Refused(Refusal::PredecessorNotHeld)) => continue,
+                    Err(error) => error,
+                };
+                if let Some(shorter) = self.shorter_ttl(ttl, &error) {
+                    (ttl, size) = (shorter, ROUND_MAX);
+                    continue;
+                }
+                if self.wait.is_zero() {
+                    return Err(error);
+                }
+                *outage = Some(error).filter(Error::is_outage);
+            }
+            let waited = self.client.config().runtime.now() - began;
+            leases.0.push(self.claim(names[leases.0.len()], waited).await?);
+            *outage = None;
         }
         Ok(())
+    }
+
+    /// Tries to lock `names` in order, and adds the leases before the first error to `leases`.
+    async fn try_round(
+        &self,
+        names: &[&str],
+        ttl: Duration,
+        leases: &mut UnusedLeases,
+    ) -> Result<(), Error> {
+        let _timer = self.client.monitor().begin_wait();
+        let (mut claims, mut predecessor) = (Vec::with_capacity(names.len()), None);
+        for name in names {
+            let acquire = Acquire { predecessor, ..self.request(name, ttl, Duration::ZERO)? };
+            predecessor = Some(acquire.request);
+            claims.push(self.submit(acquire).await?);
+        }
+        let (mut result, mut out_of_order) = (Ok(()), UnusedLeases::default());
+        for claim in claims {
+            match claim.outcome().await {
+                Ok(lease) if result.is_ok() => leases.0.push(lease),
+                // A fault can leave a gap. Waiting with this lease could then cause a deadlock.
+                Ok(lease) => out_of_order.0.push(lease),
+                Err(error) => result = result.and(Err(error)),
+            }
+        }
+        self.discard(out_of_order).await;
+        result
+    }
+
+    /// Releases the leases. If the cluster does not respond, that continues in the background.
+    async fn discard(&self, leases: UnusedLeases) {
+        let config = self.client.config();
+        let releases = join_all(leases.0.iter().map(|lease| lease.discard()));
+        config.runtime.timeout(config.request_timeout, releases).await;
     }
 }
 

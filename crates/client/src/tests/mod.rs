@@ -1,5 +1,6 @@
 //! Tests of the client with a simulated clock, a fake cluster and a fake store.
 
+mod acquire_all;
 mod addresses;
 mod claims;
 mod environment;
