@@ -55,7 +55,7 @@ pub fn max_commit_delay_from_wire(raw: &pb::RenewRequest) -> Result<Duration, Ba
 /// Maximum length of the prefix in a list or watch request, in bytes.
 pub const PREFIX_BYTES_MAX: usize = 256;
 const LIST_PAGE_DEFAULT: u32 = 100;
-const LIST_PAGE_MAX: u32 = 1_000;
+const LIST_PAGE_MAX: u32 = 10_000;
 
 /// Checks an Acquire request. The server determines the `caller` itself, because a client could put
 /// a false one into the message.
@@ -265,7 +265,8 @@ impl TryFrom<pb::ListRequest> for CheckedList {
         let (name, position) = parts.unwrap_or((&page_token, Default::default()));
         let after = checked_page_token(name, ResourceName::new)?;
         let prefix = checked_prefix(prefix, PREFIX_BYTES_MAX)?;
-        Ok(Self { prefix, page_size: checked_page_size(page_size)?, after, position })
+        let page_size = checked_page_size(page_size, LIST_PAGE_MAX)?;
+        Ok(Self { prefix, page_size, after, position })
     }
 }
 
@@ -298,11 +299,15 @@ pub(crate) fn checked_page_token<T>(
     after.map_err(|bad| BadField::new("page_token", bad.got, allowed))
 }
 
-pub(crate) fn checked_page_size(page_size: u32) -> Result<usize, BadField> {
+/// Checks a page size against `max`, which is a multiple of 1,000.
+pub(crate) fn checked_page_size(page_size: u32, max: u32) -> Result<usize, BadField> {
     match page_size {
         0 => Ok(LIST_PAGE_DEFAULT as usize),
-        size if size <= LIST_PAGE_MAX => Ok(size as usize),
-        size => Err(BadField::new("page_size", size.to_string(), "1 to 1,000, or 0 for 100")),
+        size if size <= max => Ok(size as usize),
+        size => {
+            let allowed = format!("1 to {},000, or 0 for {LIST_PAGE_DEFAULT}", max / 1_000);
+            Err(BadField::new("page_size", size.to_string(), allowed))
+        }
     }
 }
 
@@ -403,10 +408,15 @@ mod tests {
     }
 
     #[test]
-    fn the_page_size_defaults_to_100_and_is_limited_to_1000() {
-        assert_eq!(checked_page_size(0), Ok(100));
-        assert_eq!(checked_page_size(1_000), Ok(1_000));
-        assert_eq!(checked_page_size(1_001).expect_err("too many").field, "page_size");
+    fn the_page_size_defaults_to_100_and_is_limited_to_10000() {
+        let checked = |page_size| {
+            let request = pb::ListRequest { page_size, ..Default::default() };
+            CheckedList::try_from(request).map(|list| list.page_size)
+        };
+        assert_eq!(checked(0), Ok(100));
+        assert_eq!(checked(10_000), Ok(10_000));
+        let refusal = BadField::new("page_size", "10001", "1 to 10,000, or 0 for 100");
+        assert_eq!(checked(10_001), Err(refusal));
         let long = pb::ListRequest { prefix: "x".repeat(257), ..Default::default() };
         assert_eq!(CheckedList::try_from(long).expect_err("too long").field, "prefix");
     }

@@ -27,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 
 /// The maximum number of concurrent reads. More would only increase their latency.
 const CONCURRENT_READS: usize = 64;
-/// How many large responses are built concurrently. A page of a list can take a megabyte of memory.
+/// How many large responses are built concurrently. A page of a list can take 15 MB of memory.
 const CONCURRENT_LARGE_RESPONSES: usize = 2;
 /// Memory that a waiting call uses in addition to an ordinary call, in bytes.
 const WAITING_BYTES: usize = 4 << 10;

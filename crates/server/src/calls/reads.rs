@@ -13,7 +13,8 @@ use leasehold_api::{
 use leasehold_core::{LeaseState, LeaseView, ResourceClaims, ResourceView};
 use leasehold_host::Context;
 use leasehold_types::{
-    BadField, ClaimAnswer, ClaimState, Fault, PrincipalName, RequestId, ResourceName, SlotMap,
+    BadField, Caller, ClaimAnswer, ClaimState, Fault, PAGE_BYTES_MAX, PrincipalName, RequestId,
+    ResourceName, SlotMap,
 };
 
 use crate::admission::Policy;
@@ -24,6 +25,12 @@ const LISTED_CLAIMS_MAX: usize = 100;
 /// A Get with more holders or waiting claims than this is throttled like a List, because its
 /// response can be as large.
 const SMALL_GET_CLAIMS_MAX: usize = 4;
+/// The maximum number of claims in a page of one owner's claims. So many fit into
+/// [`PAGE_BYTES_MAX`] even with the longest names and notes.
+const PAGE_CLAIMS_MAX: usize = 1_000;
+/// A list lets other calls run after it has converted this many items, so that a large page does
+/// not delay renewals.
+const ITEMS_BETWEEN_YIELDS: usize = 500;
 /// The longest time for which a read keeps its permit while it waits for a majority.
 const PERMIT_TIME_MAX: Duration = Duration::from_millis(10);
 
@@ -77,35 +84,72 @@ impl Call for pb::ListRequest {
             }
             owner = Some(Principal::new(&self.principal)?.caller());
         }
-        let CheckedList { prefix, page_size, after, position } = self.try_into()?;
+        let list = self.try_into()?;
         catch_up(pipeline, &context).await?;
         pipeline.admission.wait_for_large_response_turn(&context).await?;
-        let read = move |state: &LeaseState| {
-            if let Some(owner) = owner {
-                let start = after.map(|name| (name, position));
-                let (items, next) = state.list_claims(&prefix, owner, start.as_ref(), page_size);
-                return (items, next.map(claim_page_token), state.revision(), state.next_token());
-            }
-            // Fetch one extra item to detect whether another page follows.
-            let views =
-                state.list(&prefix, after.as_ref().map(ResourceName::as_str), page_size + 1);
-            let next = (views.len() > page_size).then(|| views[page_size - 1].resource.to_string());
-            let items =
-                views.into_iter().take(page_size).map(|view| (view, ResourceClaims::default()));
-            (items.collect(), next, state.revision(), state.next_token())
-        };
-        let (items, next, revision, next_token) = pipeline.node.query(read).await?;
-        Ok(pb::ListResponse {
-            resources: items
-                .iter()
-                .map(|(view, resource_claims)| {
-                    taken_resource_to_wire(&context, view, resource_claims)
-                })
-                .collect(),
-            next_page_token: next.unwrap_or_default(),
-            revision: revision.0,
-            next_fencing_token: next_token.get(),
+        Ok(match owner {
+            Some(owner) => list_claims(pipeline, &context, list, owner).await?,
+            None => list_resources(pipeline, &context, list).await?,
         })
+    }
+}
+
+/// One page of resources. The Raft thread only copies references to their names and notes.
+async fn list_resources(
+    pipeline: &Pipeline,
+    context: &Context,
+    CheckedList { prefix, page_size, after, .. }: CheckedList,
+) -> Result<pb::ListResponse, Fault> {
+    let read = move |state: &LeaseState| {
+        // Fetch one extra item to detect whether another page follows.
+        let views = state.list(&prefix, after.as_ref().map(ResourceName::as_str), page_size + 1);
+        (views, empty_page(state))
+    };
+    let (views, mut page) = pipeline.node.query(read).await?;
+    page.resources.reserve_exact(views.len());
+    let mut bytes = 0;
+    for view in views {
+        let item = taken_resource_to_wire(context, &view, &ResourceClaims::default());
+        bytes += prost::encoding::message::encoded_len(1, &item);
+        if let Some(last) = page.resources.last()
+            && (page.resources.len() == page_size || bytes > PAGE_BYTES_MAX)
+        {
+            page.next_page_token = last.resource.clone();
+            break;
+        }
+        page.resources.push(item);
+        if page.resources.len().is_multiple_of(ITEMS_BETWEEN_YIELDS) {
+            tokio::task::yield_now().await;
+        }
+    }
+    Ok(page)
+}
+
+/// One page of the claims of `owner`, or of anonymous clients.
+async fn list_claims(
+    pipeline: &Pipeline,
+    context: &Context,
+    CheckedList { prefix, page_size, after, position }: CheckedList,
+    owner: Option<Caller>,
+) -> Result<pb::ListResponse, Fault> {
+    let read = move |state: &LeaseState| {
+        let (start, limit) = (after.map(|name| (name, position)), page_size.min(PAGE_CLAIMS_MAX));
+        (state.list_claims(&prefix, owner, start.as_ref(), limit), empty_page(state))
+    };
+    let ((items, next), page) = pipeline.node.query(read).await?;
+    let items = items.iter().map(|(view, claims)| taken_resource_to_wire(context, view, claims));
+    Ok(pb::ListResponse {
+        resources: items.collect(),
+        next_page_token: next.map(claim_page_token).unwrap_or_default(),
+        ..page
+    })
+}
+
+fn empty_page(state: &LeaseState) -> pb::ListResponse {
+    pb::ListResponse {
+        revision: state.revision().0,
+        next_fencing_token: state.next_token().get(),
+        ..Default::default()
     }
 }
 

@@ -8,6 +8,7 @@ use leasehold_api::pb::admin::v1 as admin;
 use leasehold_api::pb::admin::v1::admin_service_client::AdminServiceClient;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_types::{Refusal, WatchRefusal};
+use prost::Message;
 
 #[tokio::test]
 async fn a_free_resource_is_granted_renewed_read_and_released() {
@@ -268,6 +269,29 @@ async fn list_results_are_paginated_in_byte_order() {
 }
 
 #[tokio::test]
+async fn a_large_page_ends_at_3_mib_and_the_next_one_has_the_rest() {
+    let cluster = Cluster::start(1).await;
+    let mut client = cluster.lease(0);
+    let names: Vec<String> = (0..2_600).map(|number| format!("{number:0>250}")).collect();
+    for names in names.chunks(50) {
+        let acquires = names.iter().map(|name| {
+            let request = pb::AcquireRequest { note: "n".repeat(1_024), ..acquire_long(name) };
+            let mut client = client.clone();
+            async move { granted(&mut client, request).await }
+        });
+        futures_util::future::join_all(acquires).await;
+    }
+    let request = pb::ListRequest { page_size: 10_000, ..Default::default() };
+    let first = with_retries(async || client.list(request.clone()).await).await;
+    assert!(first.encoded_len().abs_diff(3 << 20) < 2_000, "{}", first.encoded_len());
+    let request = pb::ListRequest { page_token: first.next_page_token, ..request };
+    let last = with_retries(async || client.list(request.clone()).await).await;
+    assert_eq!(last.next_page_token, "");
+    let found = first.resources.iter().chain(&last.resources).map(|state| &state.resource);
+    assert!(found.eq(&names));
+}
+
+#[tokio::test]
 async fn a_call_can_wait_longer_than_its_ttl_and_is_granted_with_a_safe_validity() {
     let cluster = Cluster::start(1).await;
     let mut holder = cluster.lease(0);
@@ -523,7 +547,7 @@ async fn every_invalid_field_is_reported_without_side_effects() {
     }
     let lists = [
         ("prefix", pb::ListRequest { prefix: long.clone(), ..Default::default() }),
-        ("page_size", pb::ListRequest { page_size: 1_001, ..Default::default() }),
+        ("page_size", pb::ListRequest { page_size: 10_001, ..Default::default() }),
         ("page_token", pb::ListRequest { page_token: long.clone(), ..Default::default() }),
     ];
     for (field, request) in lists {

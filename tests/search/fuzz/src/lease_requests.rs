@@ -174,7 +174,7 @@ fn get(raw: pb::GetRequest) {
 fn list(raw: pb::ListRequest) {
     let wrong = invalid_fields([
         ("prefix", raw.prefix.len() <= 256),
-        ("page_size", raw.page_size <= 1_000),
+        ("page_size", raw.page_size <= 10_000),
         ("page_token", raw.page_token.is_empty() || is_text(&raw.page_token, 1, 256)),
     ]);
     let Some(checked) = check_validation(CheckedList::try_from(raw.clone()), &wrong) else {

@@ -43,7 +43,7 @@ pub(crate) const GET: FloodRequest = FloodRequest {
 };
 pub(crate) const LIST: FloodRequest = FloodRequest {
     method: wire::LIST,
-    message: || wire::framed(&pb::ListRequest { page_size: 1_000, ..Default::default() }),
+    message: || wire::framed(&pb::ListRequest { page_size: 10_000, ..Default::default() }),
     resets: false,
     in_flight_max: 100,
 };
