@@ -157,7 +157,7 @@ impl<I> ForwardedBatch<I> {
             queued.waiter.answer(Err(Fault::OutcomeUnknown { why: why.to_owned() }));
         }
         let unsent = self.unsent.into_values().collect();
-        BatchResult { target: Target::Leader, refused, unsent }
+        BatchResult { refused, unsent, ..BatchResult::done(Target::Leader) }
     }
 
     fn return_all(self) -> BatchResult<I> {

@@ -46,15 +46,17 @@ pub(super) struct BatchResult<I> {
     pub(super) refused: bool,
     /// Commands that definitely had no effect and may be sent again.
     pub(super) unsent: Vec<QueuedCommand<I>>,
+    /// How long the log took to report the result. Zero if it has reported none in time.
+    pub(super) commit_latency: Duration,
 }
 
 impl<I> BatchResult<I> {
     pub(super) fn done(target: Target) -> Self {
-        Self { target, refused: false, unsent: Vec::new() }
+        Self { target, refused: false, unsent: Vec::new(), commit_latency: Duration::ZERO }
     }
 
     pub(super) fn refused(target: Target, unsent: Vec<QueuedCommand<I>>) -> Self {
-        Self { target, refused: true, unsent }
+        Self { refused: true, unsent, ..Self::done(target) }
     }
 }
 
@@ -109,8 +111,9 @@ pub(super) async fn propose<RT: AsyncRuntime>(
     let began = RT::Instant::now();
     match latencies.timeout_at(deadline, &mut outcome).await {
         Some(Ok(result)) => {
-            latencies.commits.observe(began.elapsed());
-            settle::<RT>(result, pending)
+            let commit_latency = began.elapsed();
+            latencies.commits.observe(commit_latency);
+            BatchResult { commit_latency, ..settle::<RT>(result, pending) }
         }
         Some(Err(_)) => {
             pending.fail_as_unknown("the node stopped");

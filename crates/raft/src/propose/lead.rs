@@ -201,7 +201,7 @@ async fn submit<RT: AsyncRuntime>(
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
+    use std::collections::{BTreeMap, BTreeSet};
     use std::sync::Arc;
 
     use leasehold_clock::{Clock, Reading};
@@ -295,6 +295,31 @@ mod tests {
             // large batch.
             let waited = batches.values().last();
             assert!(waited.is_some_and(|waited| *waited <= 20), "{batches:?}");
+            node.shutdown().await;
+        });
+    }
+
+    #[test]
+    fn a_burst_that_is_much_shorter_than_a_commit_is_proposed_before_its_first_outcome() {
+        SimRuntime::with_seed(1).block_on(async {
+            let node = single_node(Duration::from_millis(48)).await;
+            let propose = || node.propose(Source::NODE, Command::Pulse).expect("room");
+            propose().await.expect("an outcome");
+            let mut proposals = Vec::new();
+            for _ in 0..20 {
+                proposals.push(propose());
+                SimRuntime::sleep(Duration::from_millis(1)).await;
+            }
+            let mut stamps = BTreeSet::new();
+            for proposal in proposals {
+                stamps.insert(proposal.await.expect("an outcome").at);
+            }
+            // A fifth batch would have had to wait for the outcome of the first.
+            assert_eq!(
+                stamps.len(),
+                Limits::default().configured.batches_in_flight_max,
+                "{stamps:?}"
+            );
             node.shutdown().await;
         });
     }

@@ -76,6 +76,8 @@ pub(crate) struct Proposer<RT: AsyncRuntime> {
     proposing: usize,
     /// When the last batch was proposed.
     proposed: Option<RT::Instant>,
+    /// The commit latency of the last batch.
+    commit_latency: Duration,
     forwarding: usize,
     /// `None` until this node leads and has applied the first entry of its term.
     lease_clock: Option<LeaseClock>,
@@ -107,6 +109,7 @@ impl<RT: AsyncRuntime> Proposer<RT> {
             in_flight: FuturesUnordered::new(),
             proposing: 0,
             proposed: None,
+            commit_latency: Duration::ZERO,
             forwarding: 0,
             lease_clock: None,
             last_stamp: LeaseTime::default(),
@@ -199,7 +202,10 @@ impl<RT: AsyncRuntime> Proposer<RT> {
     /// Handles the result of a batch that was in flight.
     fn finish(&mut self, result: BatchResult<RT::Instant>) {
         match result.target {
-            Target::Log => self.proposing -= 1,
+            Target::Log => {
+                self.proposing -= 1;
+                self.commit_latency = result.commit_latency;
+            }
             Target::Leader => self.forwarding -= 1,
         }
         if result.refused {
@@ -232,15 +238,23 @@ impl<RT: AsyncRuntime> Proposer<RT> {
             }
     }
 
-    /// How long the next batch must wait. While other batches are in flight, new ones start a
-    /// millisecond apart. The pause lets more commands collect, because a small batch costs every
-    /// node about as much as a large one.
+    /// How long the next batch must wait. While other batches are in flight, new ones start at
+    /// least a millisecond apart. The pause lets more commands collect, because a small batch costs
+    /// every node about as much as a large one.
+    ///
+    /// If commits are slow, the pause grows with each batch in flight. Otherwise the start of a
+    /// burst would use up the limit, and the rest would wait for a whole commit. With a limit of
+    /// four, the pauses are 1/12, 1/6 and 1/4 of a commit.
     fn time_until_next_batch(&self) -> Duration {
+        let max = self.limits.configured.batches_in_flight_max;
         match (self.proposing, self.proposed) {
             (0, _) | (_, None) => Duration::ZERO,
-            (others, _) if others >= self.limits.configured.batches_in_flight_max => Duration::MAX,
-            (_, Some(last)) => BATCH_INTERVAL_MIN
-                .saturating_sub(RT::Instant::now().saturating_duration_since(last)),
+            (others, _) if others >= max => Duration::MAX,
+            (others, Some(last)) => {
+                let pause = self.commit_latency * others as u32 / (max * (max - 1)) as u32;
+                let waited = RT::Instant::now().saturating_duration_since(last);
+                pause.max(BATCH_INTERVAL_MIN).saturating_sub(waited)
+            }
         }
     }
 
