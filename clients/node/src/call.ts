@@ -25,6 +25,7 @@ export interface CallOptions<T> {
   pollLimit?: () => number;
   /** Lets the attempts share a Batch with other calls. For a long poll, this applies only to the first attempt. */
   batchField?: Request["batchField"];
+  peek?: Request["peek"];
   /** The first attempt goes to the endpoint after this one. */
   previous?: Endpoint;
   /** Gets the number of attempts that may have had an effect. */
@@ -153,12 +154,16 @@ export class Call<T> {
   }
 
   #send(endpoint = this.#cluster.after(this.#previous)): void {
-    const [{ path, message, pollLimit, batchField, deadline }, { settings, service }] = [this.#options, this.#cluster];
+    const [{ path, message, pollLimit, batchField, peek, deadline }, { settings, service }] = [
+      this.#options,
+      this.#cluster,
+    ];
     const request = {
       path,
       message: () => message(this.clusterId),
       clusterId: service === NODES ? this.clusterId : undefined,
       batchField: pollLimit && this.#previous ? undefined : batchField,
+      peek,
       lane: "call",
       admission: pollLimit ? (this.#isWaiting ? undefined : "paced") : "limited",
       isBackground: !deadline.keepsAlive,

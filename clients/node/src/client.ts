@@ -111,7 +111,8 @@ export class Client implements AsyncDisposable {
 
   /**
    * Like {@link acquire}, for all resources or none. The wait applies to all of them together, and a repeated name counts
-   * once. Two calls never deadlock, because all clients acquire in byte order of the names.
+   * once. Two calls never deadlock, because all clients acquire in byte order of the names. Up to 1,000 free resources
+   * take one request.
    */
   async acquireAll(resources: readonly string[], options: AcquireOptions = {}): Promise<LeaseSet> {
     return new LeaseSet(await this.#acquire(resources, options));
@@ -127,8 +128,8 @@ export class Client implements AsyncDisposable {
   }
 
   /**
-   * Returns the resources in use whose names start with the prefix, in byte order. It reads up to 10,000 at a time, so a longer
-   * list is not a snapshot. It needs the permission `inspect`.
+   * Returns the resources in use whose names start with the prefix, in byte order. It reads up to 10,000 or 3 MiB
+   * at a time, so a longer list is not a snapshot. It needs the permission `inspect`.
    */
   async list(prefix = ""): Promise<ResourceStatus[]> {
     return list(this.#context, checkText("the prefix", prefix, 0, 256));

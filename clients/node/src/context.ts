@@ -7,9 +7,10 @@ import { Deadline } from "./deadline.js";
 import type { Endpoint } from "./endpoint.js";
 import { Leftovers } from "./leftovers.js";
 import { NODES } from "./service.js";
+import type { Request } from "./transport.js";
 import { CLOSED, LEASE_SERVICE, toError } from "./wire.js";
 
-type ReadOptions = { deadline?: Deadline; previous?: Endpoint; waits?: boolean };
+type ReadOptions = { deadline?: Deadline; previous?: Endpoint; waits?: boolean; peek?: Request["peek"] };
 
 /** The state that all leases and calls of one client share. */
 export class Context {
@@ -38,8 +39,12 @@ export class Context {
     return new Call(this.cluster, { path: LEASE_SERVICE + method, ...options });
   }
 
-  async read<T>(method: string, message: object, { deadline = this.deadline(), previous, waits }: ReadOptions = {}) {
-    const options = { path: LEASE_SERVICE + method, deadline, previous, message: () => message };
+  async read<T>(
+    method: string,
+    message: object,
+    { deadline = this.deadline(), previous, waits, peek }: ReadOptions = {},
+  ) {
+    const options = { path: LEASE_SERVICE + method, deadline, previous, peek, message: () => message };
     const { outcome } = await callWhenReady<T>(this.cluster, options, { waits });
     deadline.throwIfAborted();
     return orThrow(outcome);

@@ -5,7 +5,7 @@ import http from "node:http";
 import https from "node:https";
 import { isIP } from "node:net";
 import type { SecureContext } from "node:tls";
-import { after, format, monotonic, now, within } from "./clock.js";
+import { after, format, monotonic, now, soon, within } from "./clock.js";
 import type { Settings } from "./config.js";
 import { Credentials } from "./credentials.js";
 import { CALLS_MAX, type Endpoint } from "./endpoint.js";
@@ -53,6 +53,8 @@ export interface Request {
   admission?: "limited" | "paced";
   /** Called when the connection is open, and the request has left the process. */
   onSent?(): void;
+  /** Gets the response before it is decoded. The requests that it starts are sent first. */
+  peek?(json: string): void;
 }
 
 /** The connection pools for one version of the TLS files. */
@@ -92,7 +94,9 @@ export class Transport {
       const message = request.message();
       return Buffer.isBuffer(message) ? message : JSON.stringify(message);
     };
-    return this.#start(endpoint, request, headers, body, limit + patience, (response) => readJson(response));
+    return this.#start(endpoint, request, headers, body, limit + patience, (response) =>
+      readJson(response, request.peek),
+    );
   }
 
   /** Starts a stream. The outcome comes with its headers, and the caller must destroy the response. */
@@ -251,19 +255,22 @@ function retire(pools?: Pools): void {
   }
 }
 
-function readJson<T>(response: http.IncomingMessage): Promise<T> {
-  return new Promise((resolve, reject) => {
+async function readJson<T>(response: http.IncomingMessage, peek?: Request["peek"]): Promise<T> {
+  const json = await new Promise<string>((resolve, reject) => {
     const chunks: string[] = [];
     response.setEncoding("utf8").on("error", reject);
     response.on("data", (chunk) => chunks.push(chunk));
-    response.on("end", () => {
-      try {
-        const body = JSON.parse(chunks.join(""));
-        if (body.code || response.statusCode === 200) return resolve(body);
-      } catch {
-        // The message below says more than the parser's.
-      }
-      reject(new Error(`the response has the status ${response.statusCode}, but is not from Leasehold`));
-    });
+    response.on("end", () => resolve(chunks.join("")));
   });
+  if (peek) {
+    peek(json);
+    await new Promise<void>(soon);
+  }
+  try {
+    const body = JSON.parse(json);
+    if (body.code || response.statusCode === 200) return body;
+  } catch {
+    // The message below says more than the parser's.
+  }
+  throw new Error(`the response has the status ${response.statusCode}, but is not from Leasehold`);
 }

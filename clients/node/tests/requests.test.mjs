@@ -129,6 +129,15 @@ describe("a set", { concurrency: 2 }, () => {
   });
 });
 
+test("a list requests each page once, whatever the names look like", async (cluster, viaProxy) => {
+  const [proxy, client] = await viaProxy();
+  const all = ["a", 'b,"nextPageToken":"x"', "c\\", "d", 'e,"nextPageToken":"x"'];
+  for (const name of all) await cluster.client.acquire(name);
+  proxy.editRequest = (request) => request.replace('"pageSize":10000', '"pageSize":    2');
+  const listed = (await client.list()).map(({ resource }) => resource);
+  assert.deepEqual([listed, proxy.takeCalls()], [all, ["List", "List", "List"]]);
+});
+
 describe("the way to the leader", { concurrency: 4 }, () => {
   test("the first acquire reuses the connection of the survey", async (_, viaProxy) => {
     const [proxy, client] = await viaProxy();
