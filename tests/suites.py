@@ -178,7 +178,7 @@ def timed_suites(seed):
     """The suites that check timeouts. They run one at a time."""
 
     def conformance(name, driver, build, tools="", options=""):
-        minimums = {"scenarios": 73 if "--without-shards" in options else 88, "input_rows": 100, "leases": 11_000, "rival_attempts": 200}
+        minimums = {"scenarios": 78 if "--without-shards" in options else 93, "input_rows": 100, "leases": 11_000, "rival_attempts": 200}
         minimums |= {"sequences": 3, "faults": 20, "losses": 15, "refusals": 10}
         command = f"tests/conformance/run.py {options} JSON -- {driver}"
         return Suite(f"conformance-{name}", command, None, minimums, gate=True, tools=f"{tools} openssl", needs=(build,))

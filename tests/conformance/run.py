@@ -18,6 +18,7 @@ from collections import Counter
 from contextlib import ExitStack
 from pathlib import Path
 
+import batch_scenarios  # noqa: F401, because it adds to SCENARIOS
 import call_scenarios  # noqa: F401, because it adds to SCENARIOS
 import identity_scenarios  # noqa: F401, because it adds to SCENARIOS
 import input_scenarios  # noqa: F401, because it adds to SCENARIOS
