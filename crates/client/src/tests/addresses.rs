@@ -13,7 +13,7 @@ use tonic::transport::Endpoint;
 
 use super::support::fake_lease::{CLUSTER_ID, FakeCluster};
 use super::support::fake_store::FakeStore;
-use super::support::{ManualClock, ms, within};
+use super::support::{ManualClock, ms, until, within};
 use crate::{Client, ClientConfig, Error, StoreClient};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
@@ -86,6 +86,22 @@ impl Connector for MultiAddressHost {
     }
 }
 
+/// A connector that counts its connections.
+#[derive(Debug, Default)]
+struct CountedDials(AtomicUsize);
+
+impl Connector for CountedDials {
+    fn connect(&self, endpoint: Endpoint) -> Connecting {
+        self.0.fetch_add(1, Ordering::Relaxed);
+        TcpConnector.connect(endpoint)
+    }
+
+    fn connect_lazily(&self, endpoint: Endpoint) -> Channel {
+        self.0.fetch_add(1, Ordering::Relaxed);
+        TcpConnector.connect_lazily(endpoint)
+    }
+}
+
 #[tokio::test]
 async fn the_client_skips_failed_nodes_behind_a_dns_name_or_load_balancer() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -103,6 +119,52 @@ async fn the_client_skips_failed_nodes_behind_a_dns_name_or_load_balancer() {
             assert!(name.to_first.load(Ordering::Relaxed) >= 2, "{shape:?}");
         }
     }
+}
+
+#[tokio::test]
+async fn the_first_call_of_a_client_goes_to_the_leader_over_the_connection_of_its_survey() {
+    for (leader, is_acquire) in [1, 2, 3].map(|it| [(it, true), (it, false)]).concat() {
+        let (cluster, clock) = FakeCluster::start(3).await;
+        cluster.lead(leader);
+        // A session with a follower cannot move to the leader.
+        cluster.advertise_leader("127.0.0.1:1");
+        let dials = Arc::<CountedDials>::default();
+        let config = ClientConfig {
+            endpoints: cluster.endpoints(),
+            // No hedged attempt may add a connection.
+            connect_timeout: Duration::from_secs(30),
+            connector: dials.clone(),
+            clock,
+            ..ClientConfig::default()
+        };
+        let client = Client::new(config).unwrap();
+        let release = async || within(client.release("s", FencingToken::new(1).unwrap())).await;
+        let acquire = async || within(client.acquire("r").ttl(TTL)).await.unwrap();
+        let _lease = if is_acquire {
+            let lease = acquire().await;
+            assert_eq!(dials.0.load(Ordering::Relaxed), 3);
+            release().await.unwrap();
+            lease
+        } else {
+            release().await.unwrap();
+            assert_eq!(dials.0.load(Ordering::Relaxed), 3);
+            acquire().await
+        };
+        assert_eq!(dials.0.load(Ordering::Relaxed), 4, "a session has its own connection");
+        assert!(cluster.log().iter().all(|it| it.node == leader), "{:?}", cluster.log());
+        let has_one_session = || (1..=3).all(|it| cluster.streams(it) == usize::from(it == leader));
+        until("the other sessions are closed", || has_one_session().then_some(())).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_survey_backs_off_from_a_node_that_accepts_no_connections() {
+    let overloaded = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (endpoints, dials) =
+        (vec![overloaded.local_addr().unwrap().to_string()], Arc::<CountedDials>::default());
+    let config = ClientConfig { endpoints, connector: dials.clone(), ..ClientConfig::default() };
+    Client::new(config).unwrap().identity().survey().await;
+    assert_eq!(dials.0.load(Ordering::Relaxed), 3, "after 0, 1 and 3 of its 5 seconds");
 }
 
 #[tokio::test]

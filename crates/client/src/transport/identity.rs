@@ -315,8 +315,9 @@ impl Identity {
     }
 
     /// Asks each address of each endpoint. An address that has not reported a cluster id is asked
-    /// again after each connect timeout, because a load balancer may then choose another node. The
-    /// first response's round trip sets the timeout for the others.
+    /// again after the connect timeout, because a load balancer may then choose another node. This
+    /// interval doubles, because more connections would make an overloaded node slower. The first
+    /// response's round trip sets the timeout for the others.
     async fn query_all_addresses(
         &self,
         probe: Probe<'_>,
@@ -330,6 +331,7 @@ impl Identity {
         let mut answers: BTreeMap<_, _> =
             endpoints.iter().map(|name| (name.clone(), SurveyResult::NoResponse)).collect();
         let (mut asked, mut again) = (FuturesUnordered::new(), runtime.now() + *connect_timeout);
+        let mut interval = *connect_timeout;
         // The deadline is set when the first DNS lookup completes.
         let mut until: Option<Instant> = None;
         while answers.values().any(|answer| matches!(answer, SurveyResult::NoResponse)) {
@@ -363,7 +365,8 @@ impl Identity {
                     if until.is_some_and(|until| until <= again) {
                         break;
                     }
-                    again = runtime.now() + *connect_timeout;
+                    interval *= 2;
+                    again = runtime.now() + interval;
                     let open = answers.iter().filter(|(address, answer)| {
                         !matches!(answer, SurveyResult::Cluster { .. })
                             && is_resolved(&**connector, address)

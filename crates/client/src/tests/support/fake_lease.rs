@@ -420,7 +420,9 @@ impl ClusterService for FakeNode {
             return Err(Status::unavailable("down"));
         }
         let cluster_id = self.cluster.cluster_id.clone();
-        Ok(Response::new(pb::StatusResponse { cluster_id, ..Default::default() }))
+        let leads = self.cluster.shared.lock().leader == self.node;
+        let role = if leads { pb::NodeRole::Leader } else { pb::NodeRole::Follower }.into();
+        Ok(Response::new(pb::StatusResponse { cluster_id, role, ..Default::default() }))
     }
 }
 
