@@ -20,6 +20,8 @@ const (
 	// The cluster's limits for the ttl and the wait time of a queued claim.
 	waitingTTLMax = 30 * time.Second
 	waitMax       = 24 * time.Hour
+	// The metadata "why" of ENDED, if the claim was not granted within its wait.
+	waitOverReason = "wait over"
 )
 
 // errRevoked says that a grant was revoked before the application received it. No public function returns it.
@@ -201,11 +203,10 @@ func (c *Client) Acquire(ctx context.Context, resource string, options Options) 
 	return leases[0], nil
 }
 
-// acquire claims one resource, and retries until it is granted or refused. It returns within Config.Timeout after
-// waitEnds, which is the end of options.Wait.
-func (c *Client) acquire(ctx context.Context, resource string, options Options, waitEnds time.Time) (*Lease, error) {
+// newAcquireRequest returns a request without a resource and a request id.
+func (c *Client) newAcquireRequest(options Options) acquireRequest {
 	request := acquireRequest{
-		Resource: resource, Holder: cmp.Or(options.worker, c.config.Holder), Slots: options.Slots, Note: options.Note,
+		Holder: cmp.Or(options.worker, c.config.Holder), Slots: options.Slots, Note: options.Note,
 		TTL: duration(cmp.Or(options.TTL, ttlDefault)), LockDelay: duration(options.LockDelay),
 		HoldAtLeast: duration(options.HoldAtLeast),
 	}
@@ -214,6 +215,21 @@ func (c *Client) acquire(ctx context.Context, resource string, options Options, 
 	} else if options.Slots > 0 {
 		request.Kind = "LEASE_KIND_SLOT"
 	}
+	return request
+}
+
+// withoutWait returns the arguments for a try-lock within a call that may wait.
+func withoutWait(options Options, waitEnds time.Time) (Options, time.Time) {
+	if options.Wait = 0; time.Until(waitEnds) > 0 {
+		waitEnds = time.Now()
+	}
+	return options, waitEnds
+}
+
+// acquire claims one resource, and retries until it is granted or refused. It returns within Config.Timeout after
+// waitEnds, which is the end of options.Wait. It lowers the ttl in request if the cluster does not allow the default.
+func (c *Client) acquire(ctx context.Context, request *acquireRequest, options Options, waitEnds time.Time) (*Lease, error) {
+	resource := request.Resource
 	defer c.useResource(resource)()
 	if options.Wait > 0 && options.Slots == 0 {
 		if _, isFound := c.config.inheritedGrant(resource); isFound {
@@ -222,64 +238,83 @@ func (c *Client) acquire(ctx context.Context, resource string, options Options, 
 		}
 		defer c.warnAboutWaitForSelf(ctx, resource)()
 	}
-	for deadline := waitEnds.Add(c.config.Timeout); ; {
+	for {
 		claimEnds, frees := waitEnds, c.frees(resource)
 		isLastClaim := time.Until(waitEnds) <= waitMax
 		if !isLastClaim {
 			claimEnds = time.Now().Add(waitMax)
 		}
-		lease, err := c.claim(ctx, request, options, claimEnds)
+		request.RequestID = newRequestID()
+		lease, err := c.claim(ctx, *request, options, claimEnds, nil)
 		if err == nil {
 			return lease, nil
 		}
-		failure, left := detailsOf(err), time.Until(waitEnds)
-		why := failure.Metadata["why"] // set if the reason is ENDED
-		hasExpired, wasWaitOver := why == "expired", why == "wait over"
-		ttlMax, _ := time.ParseDuration(failure.Metadata["ttl_max_ms"] + "ms") // 0 for other errors
-		switch {
-		case !isLastClaim && (wasWaitOver || failure.Reason == "WAIT_OVER"):
+		switch failure := detailsOf(err); {
+		case !isLastClaim && (failure.Metadata["why"] == waitOverReason || failure.Reason == "WAIT_OVER"):
 			c.warnAboutLostPlace(resource, "a claim can wait for at most 24 h")
 		case !isLastClaim && failure.Is(ErrUnavailable) && !failure.isWaitLimit():
-		case failure.Is(ErrHeld):
-			if err := c.explainRefusal(ctx, resource, options.Wait, failure, frees, deadline); err != nil {
+		default:
+			if err := c.afterFailedClaim(ctx, request, options, waitEnds, frees, err); err != nil {
 				return nil, err
 			}
-		case hasExpired && left > 0:
-			c.warnAboutLostPlace(resource, "its claim has expired")
-		case hasExpired, wasWaitOver, failure == errRevoked, failure == errClusterLeft:
-			// Only a new claim can show whether the resource is held. Grants skip a waiter that is cut off.
-		case failure.Reason == "ENDED" && why != "cancelled" && left > 0:
-			// An operator has already ended the new lease, or a newer server has.
-		case failure.Reason == "GRACE_PERIOD" && left > 0:
-			sleep(ctx, min(left, time.Second))
-		case options.TTL == 0 && 0 < ttlMax && ttlMax < time.Duration(request.TTL):
-			request.TTL = duration(ttlMax)
-		default:
-			return nil, err
-		}
-		if !time.Now().Before(deadline) {
-			return nil, newError("OUTCOME_UNKNOWN", "%s needs a new claim, but no time is left; the last one ended with: %s",
-				quoteName(resource), failure.Message)
 		}
 	}
+}
+
+// afterFailedClaim returns the error of the call, or nil if the caller must claim the resource again. frees is from before
+// the claim that has failed with err.
+func (c *Client) afterFailedClaim(
+	ctx context.Context, request *acquireRequest, options Options, waitEnds time.Time, frees uint64, err error,
+) error {
+	resource, deadline := request.Resource, waitEnds.Add(c.config.Timeout)
+	failure, left := detailsOf(err), time.Until(waitEnds)
+	why := failure.Metadata["why"] // set if the reason is ENDED
+	hasExpired, wasWaitOver := why == "expired", why == waitOverReason
+	ttlMax, _ := time.ParseDuration(failure.Metadata["ttl_max_ms"] + "ms") // 0 for other errors
+	switch {
+	case failure.Is(ErrHeld):
+		if err := c.explainRefusal(ctx, resource, options.Wait, failure, frees, deadline); err != nil {
+			return err
+		}
+	case hasExpired && left > 0:
+		c.warnAboutLostPlace(resource, "its claim has expired")
+	case hasExpired, wasWaitOver, failure == errRevoked, failure == errClusterLeft:
+		// Only a new claim can show whether the resource is held. Grants skip a waiter that is cut off.
+	case failure.Reason == "ENDED" && why != "cancelled" && left > 0:
+		// An operator has already ended the new lease, or a newer server has.
+	case failure.Reason == "GRACE_PERIOD" && left > 0:
+		sleep(ctx, min(left, time.Second))
+	case options.TTL == 0 && 0 < ttlMax && ttlMax < time.Duration(request.TTL):
+		request.TTL = duration(ttlMax)
+	default:
+		return err
+	}
+	if !time.Now().Before(deadline) {
+		return newError("OUTCOME_UNKNOWN", "%s needs a new claim, but no time is left; the last one ended with: %s",
+			quoteName(resource), failure.Message)
+	}
+	return nil
 }
 
 func (c *Client) warnAboutLostPlace(resource, why string) {
 	c.config.Logger.Warn("leasehold: a waiter has lost its place, and queues again", "resource", resource, "reason", why)
 }
 
-// claim tries to get a lease with one request id. On failure, it cancels the claim.
+// claim tries to get a lease with one request id. On failure, it cancels the claim. seat may be nil.
 func (c *Client) claim(
-	ctx context.Context, request acquireRequest, options Options, waitEnds time.Time,
+	ctx context.Context, request acquireRequest, options Options, waitEnds time.Time, seat *seat,
 ) (*Lease, error) {
 	waits, ttl, deadline := options.Wait > 0, time.Duration(request.TTL), waitEnds.Add(c.config.Timeout)
-	request.RequestID = newRequestID()
 	acquire := call{method: "Acquire", deadline: deadline, waitsOutConflict: waits, request: func() any {
 		if waits {
 			request.Wait = duration(max(time.Until(waitEnds), time.Millisecond))
 		}
 		return request
 	}}
+	// A short wait can end between a Batch and the first poll. Then the client would need a new claim, again and again.
+	if !waits || time.Until(waitEnds) > shortPoll {
+		acquire.batcher, acquire.seat = &c.batcher, seat
+	}
 	if waits {
 		acquire.interval = max(min(ttl, waitingTTLMax)/3, hedgeMin)
 	}
@@ -290,6 +325,7 @@ func (c *Client) claim(
 	granted, err := run[acquireResponse](ctx, c.cluster, &acquire)
 	claim := newOwnClaim(request.Resource, request.Holder, c.cluster.currentID(), options, ttl)
 	claim.livesUntil = began.Add(min(ttl, waitingTTLMax) / 10 * 9)
+	claim.isUnheard = !c.cluster.hasResponded.Load() && clock.Now().Since(began) > c.cluster.hedge()
 	if err == nil {
 		lease := newLease(c, request, options, granted)
 		claim.token, claim.clusterID = lease.token, lease.clusterID
@@ -306,7 +342,7 @@ func (c *Client) claim(
 	}
 	if acquire.unsettled > 0 && failure.Reason != "ENDED" && failure.Reason != "WAIT_OVER" {
 		// The application never received the lease, so no work runs under it.
-		cancellation := c.cancel(claim, cancelRequest{RequestID: request.RequestID, WorkStopped: true})
+		cancellation := c.cancel(claim, cancelRequest{RequestID: request.RequestID, WorkStopped: true}, nil)
 		if options.worker != "" {
 			// A shard worker waits even if ctx is cancelled, because its process may exit right after it leaves the
 			// group.

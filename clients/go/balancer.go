@@ -13,7 +13,7 @@ import (
 
 const (
 	// The maximum number of queued claims per worker. A larger rebalance takes several rounds.
-	shardClaimsMax = 64
+	shardClaimsMax = 1_000
 	// How long a worker announces its capacity after a refused claim. Each retry renews this time.
 	refusalLimit = 5 * time.Second
 	// The shards' owners are counted this long after a change of the group, so that moves have ended.

@@ -17,6 +17,8 @@ const (
 	hedgeMax = 5 * time.Second
 	// The time limit for one attempt, so that attempts do not pile up at an unresponsive node.
 	attemptMax = time.Minute
+	// How long a call waits for its other attempts, if only they can settle its items.
+	lateResponseWait = 200 * time.Millisecond
 )
 
 // A call is a request with all its attempts. Retries are safe: claims have request ids, notes and writes have sequence
@@ -37,9 +39,24 @@ type call struct {
 	mayRetry func() bool
 	// lastFault, if set, receives each fault while the call runs.
 	lastFault *atomic.Pointer[Error]
+	// If batcher is set, an attempt may share a request with other calls. The first attempt takes seat, if that is set.
+	batcher *batcher
+	seat    *seat
+	// items is set if the parts of the request have their own results.
+	items itemTracker
 
+	// isEarly says that the first attempt does not wait for the first survey. cluster.ready sets it.
+	isEarly bool
 	// unsettled counts the attempts that have had an effect, or may still have one.
 	unsettled int
+}
+
+// An itemTracker collects the results of a call's items over all its attempts.
+type itemTracker interface {
+	// record records the outcome of an attempt. It returns an error only if an item needs a retry.
+	record(link *link, request, response any, failure *Error) *Error
+	// isSettled reports whether no further response can change a result.
+	isSettled() bool
 }
 
 // An attempt is one message of a call, and its outcome.
@@ -49,6 +66,7 @@ type attempt[T any] struct {
 	began        time.Time
 	sent         clock.Reading
 	limit, grace time.Duration // see link.post
+	request      any
 	response     T
 	failure      *Error
 }
@@ -64,9 +82,14 @@ func run[T any](ctx context.Context, c *cluster, call *call) (*attempt[T], error
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	r := &retrier[T]{call: call, cluster: c, outcomes: make(chan *attempt[T]), mayBeSkipped: true}
+	r := &retrier[T]{call: call, cluster: c, outcomes: make(chan *attempt[T], 1), mayBeSkipped: true}
 	timer := time.NewTimer(min(r.send(ctx, call.after), time.Until(call.deadline)))
 	defer timer.Stop()
+	if call.isEarly {
+		if err := r.awaitSurvey(ctx); err != nil {
+			return nil, err
+		}
+	}
 	for {
 		var next time.Duration
 		var err error
@@ -76,13 +99,15 @@ func run[T any](ctx context.Context, c *cluster, call *call) (*attempt[T], error
 		case <-timer.C:
 			next, err = r.onTimer(ctx)
 		case a := <-r.outcomes:
-			if a.failure != nil && !a.failure.mayBeApplied() {
-				call.unsettled--
-			}
-			if a.failure == nil || r.isFinal(a) {
+			if r.record(a); a.failure == errQueued {
+				if r.isQueuedByBatch = true; a != r.latest {
+					continue
+				}
+				next = r.onQueued(ctx, a)
+			} else if a.failure == nil || r.isFinal(a) {
+				defer r.awaitLateResponses(ctx)
 				return r.onResponse(a)
-			}
-			if r.recordPoll(a); a != r.latest || ctx.Err() != nil {
+			} else if r.recordPoll(a); a != r.latest || ctx.Err() != nil {
 				continue // The timeout of an earlier attempt has already caused a retry.
 			} else if call.interval > 0 {
 				next, err = r.onPollEnd(ctx, a)
@@ -118,15 +143,61 @@ type retrier[T any] struct {
 	cluster       *cluster
 	outcomes      chan *attempt[T]
 	first, latest *attempt[T]
+	inFlight      int           // the attempts without an outcome
 	timeout       time.Duration // timeout of the latest attempt; 0 after it has failed
 	faults        faults
 	// mayBeSkipped says that the claim may not be queued yet, or may be marked as disconnected.
-	mayBeSkipped bool
-	wasQueued    bool // whether a poll has probably reached the queue
+	mayBeSkipped    bool
+	wasQueued       bool // whether a poll has probably reached the queue
+	isQueuedByBatch bool // whether a Batch has queued the claim, which takes no room for a waiting call
 	// unaccepted has the nodes that have refused the token in bearer, or have failed, since its first refusal. It is
 	// emptied when a node accepts the token.
 	unaccepted []*node
 	bearer     string
+}
+
+// record counts the outcome of an attempt.
+func (r *retrier[T]) record(a *attempt[T]) {
+	if r.inFlight--; r.items != nil {
+		a.failure = r.items.record(a.link, a.request, &a.response, a.failure)
+	}
+	if a.failure != nil && !a.failure.mayBeApplied() {
+		r.unsettled--
+	}
+}
+
+// awaitSurvey waits until the client knows its cluster, so that the early attempt changes no result. After an error, it
+// briefly waits for that attempt, which then needs no Cancel if it was refused too.
+func (r *retrier[T]) awaitSurvey(ctx context.Context) error {
+	err := r.cluster.ready(ctx, r.call, true)
+	if err != nil {
+		r.awaitOutcome(ctx, r.first.began.Add(r.cluster.hedge()))
+	}
+	return err
+}
+
+// awaitLateResponses lets the other attempts settle the items whose retry was refused.
+func (r *retrier[T]) awaitLateResponses(ctx context.Context) {
+	if r.items != nil {
+		for until := time.Now().Add(lateResponseWait); r.inFlight > 0 && !r.items.isSettled() && r.awaitOutcome(ctx, until); {
+		}
+	}
+}
+
+// awaitOutcome records the next outcome. It returns false if none arrives in time.
+func (r *retrier[T]) awaitOutcome(ctx context.Context, until time.Time) bool {
+	if len(r.outcomes) > 0 {
+		r.record(<-r.outcomes)
+		return true
+	}
+	select {
+	case a := <-r.outcomes:
+		r.record(a)
+		return true
+	case <-ctx.Done():
+	case <-time.After(min(time.Until(until), time.Until(r.deadline))):
+	}
+	return false
 }
 
 // isFinal records a failed attempt, and reports whether its error ends the call. The nodes reload their access files at
@@ -169,24 +240,46 @@ func (r *retrier[T]) send(ctx context.Context, previous *node) time.Duration {
 	n, clusterID := r.cluster.pick(previous)
 	a := &attempt[T]{
 		link: n.link(callLane), clusterID: cmp.Or(r.clusterID, clusterID), began: time.Now(), sent: clock.Now(),
-		limit: min(r.cluster.timeout, attemptMax),
+		limit: min(r.cluster.timeout, attemptMax), request: r.request(),
 	}
-	request := r.request()
 	if r.timeout = r.cluster.hedge(); r.interval > 0 {
 		// The client never closes a poll early, because the node would mark the claim as disconnected.
 		a.limit, a.grace = r.pollTimeout(), pollGrace+max(r.timeout, pollGrace)
 		r.timeout = a.limit + pollGrace
 	}
+	isPoll := r.interval > 0 && r.latest != nil // A Batch can queue a claim, but does not wait for its grant.
 	r.first, r.latest = cmp.Or(r.first, a), a
-	r.unsettled++
-	r.cluster.spawn(func() {
-		a.failure = a.link.post(ctx, r.cluster.service.path+r.method, a.clusterID, a.limit, a.grace, request, &a.response)
-		select {
-		case r.outcomes <- a:
-		case <-ctx.Done():
-		}
-	})
+	r.unsettled, r.inFlight = r.unsettled+1, r.inFlight+1
+	finish := func(failure *Error) { r.deliver(ctx, a, failure) }
+	if r.batcher == nil || isPoll {
+		r.cluster.spawn(func() {
+			finish(a.link.post(ctx, r.cluster.service.path+r.method, a.clusterID, a.limit, a.grace, a.request, &a.response))
+		})
+		return r.timeout
+	}
+	item := &batchItem{
+		ctx: ctx, route: route{a.link, a.clusterID}, method: r.method, limit: a.limit, grace: a.grace,
+		body: encode(a.request), response: &a.response, finish: finish,
+	}
+	if !r.seat.take(item) {
+		r.batcher.add(item)
+	}
 	return r.timeout
+}
+
+// deliver passes the outcome of an attempt to run. It never blocks, because the other calls of a Batch would wait.
+func (r *retrier[T]) deliver(ctx context.Context, a *attempt[T], failure *Error) {
+	a.failure = failure
+	select {
+	case r.outcomes <- a:
+	default:
+		r.cluster.spawn(func() {
+			select {
+			case r.outcomes <- a:
+			case <-ctx.Done():
+			}
+		})
+	}
 }
 
 func (r *retrier[T]) onResponse(a *attempt[T]) (*attempt[T], error) {
@@ -198,6 +291,7 @@ func (r *retrier[T]) onResponse(a *attempt[T]) (*attempt[T], error) {
 	if a != r.first && (r.interval == 0 || took < hedgeMin) {
 		r.cluster.prefer(a.link.node)
 	}
+	a.link.followHint()
 	if a.failure != nil {
 		return nil, a.failure
 	}

@@ -13,7 +13,7 @@ import (
 // Concurrency limits for Cancel and Get. Thousands of leases can end, or observers start, at the same time. Without a
 // limit, their calls would time out together, and the retries would keep the node overloaded.
 const (
-	cancelsMax = 256
+	cancelsMax = 2 * batchItemsMax
 	getsMax    = 64
 )
 
@@ -22,6 +22,7 @@ const (
 type Client struct {
 	config  Config
 	cluster *cluster
+	batcher batcher
 
 	open      context.Context // ends when Close begins
 	beginStop context.CancelFunc
@@ -63,6 +64,7 @@ func New(config Config) (*Client, error) {
 		feeds:  feeds{byResource: map[string]*feed{}},
 		leases: map[*Lease]struct{}{}, resources: map[string]*resourceRecord{}, visitAt: clock.Now().Add(never),
 	}
+	c.batcher.cluster, c.batcher.calls = cluster, &c.pending
 	c.open, c.beginStop = context.WithCancel(cluster.ctx)
 	c.close = sync.OnceValue(c.shutDown)
 	cluster.spawn(c.renewer)
@@ -71,6 +73,15 @@ func New(config Config) (*Client, error) {
 
 // A semaphore limits the concurrent calls of one method.
 type semaphore chan struct{}
+
+func (s semaphore) tryEnter() bool {
+	select {
+	case s <- struct{}{}:
+		return true
+	default:
+		return false
+	}
+}
 
 func (s semaphore) enter(ctx context.Context, method string, timeout time.Duration) error {
 	select {
@@ -108,18 +119,22 @@ type cancelResult struct {
 }
 
 // cancel ends a waiting or held claim. After the request timeout it keeps retrying until the claim must have expired,
-// or the client has left its cluster.
-func (c *Client) cancel(claim ownClaim, request cancelRequest) *cancellation {
+// or the client has left its cluster. seat may be nil.
+func (c *Client) cancel(claim ownClaim, request cancelRequest, seat *seat) *cancellation {
 	pending := &cancellation{claim: claim, request: request, done: make(chan struct{}), ended: make(chan struct{})}
-	c.pending.add()
+	if !claim.isUnheard {
+		c.pending.add()
+	}
 	c.recordCancel(pending)
 	c.cluster.spawn(func() {
-		defer c.pending.done()
-		result, err := c.tryCancel(pending, c.config.Timeout)
+		if !claim.isUnheard {
+			defer c.pending.done()
+		}
+		result, err := c.tryCancel(pending, c.config.Timeout, seat)
 		pending.hadEnded, pending.err = result.hadEnded, err
 		if detailsOf(err).isFault() {
 			close(pending.done)
-			result, err = c.tryCancel(pending, claim.ttl)
+			result, err = c.tryCancel(pending, claim.ttl, nil)
 		} else {
 			defer close(pending.done)
 		}
@@ -133,15 +148,19 @@ func (c *Client) cancel(claim ownClaim, request cancelRequest) *cancellation {
 	return pending
 }
 
-func (c *Client) tryCancel(pending *cancellation, limit time.Duration) (cancelResult, error) {
+func (c *Client) tryCancel(pending *cancellation, limit time.Duration, seat *seat) (cancelResult, error) {
+	defer seat.giveUp()
 	deadline := time.Now().Add(limit)
-	if err := c.cancels.enter(context.Background(), "Cancel", limit); err != nil {
-		return cancelResult{}, err
+	if !c.cancels.tryEnter() {
+		seat.giveUp() // Otherwise its convoy could wait for itself.
+		if err := c.cancels.enter(context.Background(), "Cancel", limit); err != nil {
+			return cancelResult{}, err
+		}
 	}
 	defer c.cancels.leave()
 	cancel := call{
 		method: "Cancel", deadline: deadline, request: func() any { return pending.request }, lastFault: &pending.lastFault,
-		clusterID: pending.claim.clusterID, waitsOutConflict: true,
+		clusterID: pending.claim.clusterID, waitsOutConflict: true, batcher: &c.batcher, seat: seat,
 	}
 	answer, err := run[cancelResponse](c.cluster.ctx, c.cluster, &cancel)
 	switch {

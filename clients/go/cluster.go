@@ -56,6 +56,7 @@ type cluster struct {
 	names       []*name
 	ring        []*node // the nodes in retry order
 	preferred   *node   // gets the first attempt of a call
+	hintedID    string  // the node id in the latest leader hint
 	hedgeAfter  time.Duration
 	warnedAt    time.Time
 
@@ -79,9 +80,13 @@ type name struct {
 // A status is the result of the latest Status call to a node.
 type status struct {
 	clusterID string // empty if the node has not reported a cluster id
+	nodeID    string
 	members   int
 	at        time.Time // when the node reported it
 	isSilent  bool
+	isPending bool // whether the node's first Status call is still running
+	// isAvoided says that the node was slow, or that a call has left it since. No leader hint leads to it.
+	isAvoided bool
 	failure   *Error
 }
 
@@ -164,10 +169,10 @@ func (c *cluster) currentID() string {
 func (c *cluster) pick(previous *node) (*node, string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if time.Since(c.surveyedAt) >= c.surveyGap {
-		c.surveyAll()
-	}
-	if previous == nil && slices.Contains(c.ring, c.preferred) {
+	c.surveyIfDue()
+	if previous != nil {
+		previous.status.isAvoided = true
+	} else if slices.Contains(c.ring, c.preferred) {
 		return c.preferred, c.id
 	}
 	return c.ring[(slices.Index(c.ring, previous)+1)%len(c.ring)], c.id
@@ -242,17 +247,24 @@ func (c *cluster) isOutage(failure *Error) bool {
 
 // ready waits until the client knows its cluster. It fails if all addresses belong to other clusters. For a new claim,
 // it fails if any endpoint does.
+//
+// A client with one address has no ids to compare. So ready lets a new claim go out beside the first Status call, and
+// sets call.isEarly. Then run calls ready again, before it reads a response.
 func (c *cluster) ready(ctx context.Context, call *call, isNewClaim bool) error {
 	for began := time.Now(); ; {
 		c.mu.Lock()
 		isFinal, failure := c.decide(isNewClaim)
 		changed := c.changed
+		mayStartEarly := isNewClaim && !c.isConfirmed && len(c.names) == 1 && len(c.ring) == 1 && c.ring[0].status.isPending
 		c.mu.Unlock()
 		if failure != nil && call.waitsOutConflict && c.isOutage(failure) {
 			isFinal, failure = false, failure.asOutage()
 		}
 		switch {
 		case failure == nil:
+			return nil
+		case mayStartEarly && !call.isEarly:
+			call.isEarly = true
 			return nil
 		case isFinal || time.Now().After(call.deadline):
 			return failure

@@ -73,3 +73,19 @@ func bind(ctx, open context.Context) (context.Context, context.CancelFunc) {
 		cancel(nil)
 	}
 }
+
+// untilAllEnd derives the context for a request that serves several calls. It is cancelled when all of them have ended.
+func untilAllEnd(parent context.Context, calls []context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(parent)
+	go func() {
+		defer cancel()
+		for _, call := range calls {
+			select {
+			case <-call.Done():
+			case <-ctx.Done():
+				return
+			}
+		}
+	}()
+	return ctx, cancel
+}

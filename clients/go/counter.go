@@ -27,6 +27,12 @@ func (c *counter) done() {
 	}
 }
 
+func (c *counter) value() int {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.count
+}
+
 // wait reports whether the count has been 0 within the timeout.
 func (c *counter) wait(timeout time.Duration) bool {
 	c.mu.Lock()

@@ -109,6 +109,11 @@ func (e *Error) isWaitLimit() bool {
 	return e.Reason == "QUEUE_FULL" && (strings.Contains(limit, "waiting_calls") || strings.Contains(limit, "streams_per_client"))
 }
 
+// consumesSequence reports whether a refused write has used up its sequence number, so that all attempts get this response.
+func (e *Error) consumesSequence() bool {
+	return e.Reason == "VERSION_MISMATCH" || e.Reason == "VALUE_TOO_LARGE"
+}
+
 // asOutage returns a copy that keeps the reason, and matches ErrUnavailable.
 func (e *Error) asOutage() *Error {
 	outage := *e

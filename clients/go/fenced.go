@@ -1,11 +1,10 @@
 package leasehold
 
 import (
+	"bytes"
 	"cmp"
 	"context"
-	"encoding/base64"
 	"encoding/hex"
-	"strconv"
 )
 
 // A Mutation is a change of one key, for [FencedStore.Write]. A key has 1 to 1,024 bytes of UTF-8, and a value at most
@@ -38,17 +37,17 @@ func (m Mutation) Expecting(version uint64) Mutation {
 }
 
 // toWire copies the value, because an attempt can outlive its call.
-func (m Mutation) toWire() (map[string]any, error) {
-	if m.operation == "" {
-		return nil, badField("a mutation", "the zero value", "the result of leasehold.Put, Delete or Append")
-	}
-	change := map[string]string{"key": m.key}
-	if len(m.value) > 0 {
-		change["value"] = base64.StdEncoding.EncodeToString(m.value)
-	}
-	message := map[string]any{m.operation: change}
-	if m.expected != nil {
-		message["expectedVersion"] = strconv.FormatUint(*m.expected, 10)
+func (m Mutation) toWire() (wireMutation, error) {
+	message, change := wireMutation{ExpectedVersion: m.expected}, &wireChange{m.key, bytes.Clone(m.value)}
+	switch m.operation {
+	case "put":
+		message.Put = change
+	case "delete":
+		message.Delete = change
+	case "append":
+		message.Append = change
+	default:
+		return message, badField("a mutation", "the zero value", "the result of leasehold.Put, Delete or Append")
 	}
 	return message, checkText("the key", m.key)
 }
@@ -65,7 +64,7 @@ type FencedStore struct {
 }
 
 // Fenced returns the handle for the keys of a lease. It works after a stop notice, and fails with [ErrLost] once the
-// lease is over. The client numbers the writes of a lease and sends one at a time, so a retry is never applied twice.
+// lease is over. The client numbers the writes of a lease, so they keep their order, and a retry is never applied twice.
 //
 // If the store refuses the token, the lease is lost, and the client stops renewing it. The resource stays reserved until
 // the application ends the lease or its validity runs out, because other goroutines may still work.
@@ -141,6 +140,9 @@ func (f *FencedStore) Append(ctx context.Context, key string, value []byte) (ver
 // Write applies up to 1,000 mutations atomically, and returns the new version of the changed keys. Without mutations,
 // it only makes the store refuse smaller tokens.
 //
+// Concurrent writes under this process's own lease share requests and fsyncs, and each has its own result. If the
+// response to several writes is lost, the outcome of all but the last can stay unknown. Write one at a time to avoid that.
+//
 // After [ErrUnavailable], [ErrClosed] or the error of ctx, the write may have been applied, or may still be. But it
 // never undoes a later write. After every other error, the data is unchanged.
 func (f *FencedStore) Write(ctx context.Context, mutations ...Mutation) (version uint64, err error) {
@@ -148,25 +150,12 @@ func (f *FencedStore) Write(ctx context.Context, mutations ...Mutation) (version
 	if err != nil {
 		return 0, err
 	}
+	if f.lease != nil {
+		return f.lease.writer.write(ctx, f, request)
+	}
 	write := &call{method: "Write"}
-	if f.lease == nil {
-		write.mayRetry = func() bool { return write.unsettled == 0 }
-		return f.sendUnnumbered(ctx, write, request)
-	}
-	isSent := false
-	response, err := f.store.inTurn(ctx, f.lease.writing, write, func() (storeResponse, error) {
-		if err := f.check(); err != nil {
-			return storeResponse{}, err
-		}
-		f.lease.sequence++
-		request.Sequence, isSent = f.lease.sequence, true
-		write.mayRetry = func() bool { return f.check() == nil }
-		return f.store.send(ctx, write, request)
-	})
-	if !isSent {
-		return 0, cmp.Or(f.check(), err)
-	}
-	return f.outcome(write, response, err)
+	write.mayRetry = func() bool { return write.unsettled == 0 }
+	return f.sendUnnumbered(ctx, write, request)
 }
 
 // Once calls work, unless the store has recorded this run as done. It reports whether it has called work. The argument
@@ -236,24 +225,23 @@ func (f *FencedStore) writeRequest(mutations ...Mutation) (storeRequest, error) 
 
 func (f *FencedStore) sendUnnumbered(ctx context.Context, write *call, request storeRequest) (uint64, error) {
 	response, err := f.unnumbered.send(ctx, f.store, write, request)
-	return f.outcome(write, response, err)
+	return f.outcome(write.unsettled, response.Revision, err)
 }
 
-// outcome returns the result of a write. It returns a refusal only if no attempt can have been applied.
-func (f *FencedStore) outcome(write *call, response storeResponse, err error) (uint64, error) {
+// outcome returns the result of a write, of which unsettled attempts may have been applied. It returns a refusal only if
+// the data is unchanged.
+func (f *FencedStore) outcome(unsettled int, revision uint64, err error) (uint64, error) {
 	f.reportLoss(err)
-	f.unnumbered.observe(response.Revision)
+	f.unnumbered.observe(revision)
 	switch failure, isOwn := err.(*Error); {
-	case !isOwn || failure.Is(ErrClosed):
-	case failure.Reason == "VERSION_MISMATCH" || failure.Reason == "VALUE_TOO_LARGE":
-		// These refusals consume the sequence number, so all attempts get the same response.
-	case write.unsettled > 0 && failure.isUnsettled:
+	case !isOwn || failure.Is(ErrClosed) || failure.consumesSequence():
+	case unsettled > 0 && failure.isUnsettled:
 		// The error keeps its reason, and matches ErrUnavailable, because callers recognise an unknown outcome by that.
 		err = failure.asOutage()
-	case write.unsettled > 0 && !failure.Is(ErrUnavailable):
+	case unsettled > 0 && !failure.Is(ErrUnavailable):
 		err = newError("OUTCOME_UNKNOWN", "a write got no response, and its retry was refused: %s", failure.Message)
-	case write.unsettled == 0 && failure.isFault():
+	case unsettled == 0 && failure.isFault():
 		err = cmp.Or(f.check(), err)
 	}
-	return response.Revision, err
+	return revision, err
 }

@@ -181,7 +181,7 @@ func (c *Client) awaitCancels(ctx context.Context, resource string, deadline tim
 	pending := slices.Collect(maps.Keys(c.resources[resource].cancels))
 	c.mu.Unlock()
 	for _, old := range unconfirmed {
-		pending = append(pending, c.cancel(old.claim, old.request))
+		pending = append(pending, c.cancel(old.claim, old.request, nil))
 	}
 	timeout := time.NewTimer(time.Until(deadline))
 	defer timeout.Stop()

@@ -16,6 +16,7 @@ import (
 	"os"
 	"os/exec"
 	"path"
+	"regexp"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -53,7 +54,8 @@ func TestAWorkerSeesADepartureBetweenTwoPagesOfItsListing(t *testing.T) {
 	departing, _ := acquire(t, direct, "g/workers/a", worker), acquire(t, direct, "g/workers/b", worker)
 	proxy := intercept(t, node, "List", func(r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
-		r.Body = io.NopCloser(strings.NewReader(strings.Replace(string(body), ":1000", ":   1", 1))) // the page size
+		onePerPage := regexp.MustCompile(`"pageSize":\d+`).ReplaceAll(body, []byte(`"pageSize":1`))
+		r.Body, r.ContentLength = io.NopCloser(bytes.NewReader(onePerPage)), int64(len(onePerPage))
 		if joined, _ := direct.Get(ctx, "g/workers/c"); joined != nil && strings.Contains(string(body), "pageToken") {
 			_ = departing.Release(ctx)
 		}

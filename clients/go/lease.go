@@ -69,8 +69,7 @@ type Lease struct {
 	ctx          context.Context
 	lost         chan struct{}
 
-	writing  *writeTurn
-	sequence uint64 // sequence number of the last fenced write; guarded by writing
+	writer writer
 
 	mu             sync.Mutex
 	validUntil     clock.Moment
@@ -84,6 +83,7 @@ type Lease struct {
 	isInUse        bool      // whether the application has received the lease
 	wasAskedToStop bool      // whether the stop notice came from askToStop, and not from a problem of this lease
 	set            *LeaseSet // nil unless the lease is from AcquireAll
+	convoy         *convoy   // for the Cancel, while endAll ends the lease
 	proof          []byte
 	schedule       schedule
 	cancels        []context.CancelCauseFunc // called on the stop notice
@@ -106,7 +106,7 @@ func newLease(c *Client, request acquireRequest, options Options, granted *attem
 		client: c, requestID: request.RequestID, resource: request.Resource, clusterID: granted.response.ClusterID,
 		fencedAs: cmp.Or(grant.FencedAs, request.Resource), token: grant.Token, slot: grant.Slot, proof: grant.Proof,
 		options: options, holder: request.Holder, grantedAt: now, ttl: time.Duration(grant.TTL), renewUntil: now.Add(never),
-		lost: make(chan struct{}), writing: newWriteTurn(),
+		lost: make(chan struct{}),
 	}
 	// Clamp the notice period, because the cluster's ttl_max may have shortened the ttl since it was validated.
 	l.noticePeriod = min(cmp.Or(options.Notice, l.ttl/10), l.ttl/3)
@@ -234,13 +234,7 @@ func (l *Lease) Abandon(ctx context.Context) error { return l.end(ctx, byAbandon
 
 func (l *Lease) end(ctx context.Context, how ending) error {
 	defer l.awaitLog()
-	l.mu.Lock()
-	if l.remainingClaim(clock.Now()) > 0 {
-		l.causesAtRelease = l.causes()
-		l.release = l.finish("this process has ended it", how)
-	}
-	release, loss := l.release, l.loss
-	l.mu.Unlock()
+	release, loss := l.beginEnd(how, nil)
 	if release == nil {
 		return loss
 	}
@@ -255,6 +249,17 @@ func (l *Lease) end(ctx context.Context, how ending) error {
 	loss = l.lostBecause("the cluster had ended it before the release" + l.causesAtRelease)
 	l.recordLoss(loss)
 	return loss
+}
+
+// beginEnd starts the Cancel, unless the claim has already ended. It returns no Cancel after a loss. convoy may be nil.
+func (l *Lease) beginEnd(how ending, convoy *convoy) (release *cancellation, loss *Error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.remainingClaim(clock.Now()) > 0 {
+		l.causesAtRelease, l.convoy = l.causes(), convoy
+		l.release, l.convoy = l.finish("this process has ended it", how), nil
+	}
+	return l.release, l.loss
 }
 
 // handOver marks the lease as delivered to the application, and starts Options.MaxHold. It returns false after a stop
@@ -279,14 +284,6 @@ func (l *Lease) limitRenewals(now clock.Reading, limit time.Duration, why string
 		l.renewUntil, l.whyLimited = now.Add(limit), why
 		l.client.visitBy(l.renewUntil)
 	}
-}
-
-// discard ends a lease that the application never received.
-func (l *Lease) discard(ctx context.Context) error {
-	l.mu.Lock()
-	l.isInUse = false
-	l.mu.Unlock()
-	return l.Release(ctx)
 }
 
 // lose invalidates the lease and cancels its claim, unless that has already happened.
@@ -406,7 +403,7 @@ func (l *Lease) finish(why string, how ending) *cancellation {
 	}
 	defer l.client.forget(l) // Last, so that Close and Acquire always find the lease or its Cancel.
 	request := cancelRequest{RequestID: l.requestID, WorkStopped: skipsLockDelay, IsAbandoned: l.isInUse && !isComplete}
-	return l.client.cancel(claim, request)
+	return l.client.cancel(claim, request, l.convoy.reserve())
 }
 
 // extend applies a response, and reports whether it extends the lease. sent is the request's send time. The caller

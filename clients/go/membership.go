@@ -32,11 +32,10 @@ func (w *shardWorker) keepMembership(ctx context.Context) {
 // cannot learn its share, or cannot announce its capacity.
 func (w *shardWorker) serve(ctx context.Context) error {
 	// Check before joining, so that a misconfigured worker does not disturb the group.
+	shards := make(chan error, 1)
+	go func() { shards <- w.checkShards(ctx) }()
 	listing, err := w.client.list(ctx, w.prefix, nil)
-	if err == nil {
-		err = w.checkCount(ctx, listing.response.Resources, math.MaxUint64)
-	}
-	if err != nil {
+	if err = cmp.Or(err, w.checkWorkers(listing.resources, math.MaxUint64), <-shards); err != nil {
 		return err
 	}
 	note := w.note.Load().(workerNote)
@@ -72,30 +71,36 @@ func (w *shardWorker) join(ctx context.Context, note workerNote) (*Lease, error)
 		Options{TTL: w.options.TTL, Notice: w.options.Notice, Wait: Forever, Note: note.String(), worker: w.name, isMembership: true})
 }
 
-// checkCount fails if a worker with a smaller token, or the holder of a shard, uses a different shard count.
-func (w *shardWorker) checkCount(ctx context.Context, workers []resourceState, token uint64) error {
-	mismatch := func(worker string, count int) error {
-		return badField("the number of shards", w.count, fmt.Sprintf("%d, because the worker %q of %s uses that shard count; "+
-			"to change it, stop all workers, and move the data to a group with a new name", count, worker, quoteName(w.group)))
-	}
+// checkWorkers fails if a worker with a smaller token uses a different shard count.
+func (w *shardWorker) checkWorkers(workers []ResourceStatus, token uint64) error {
 	for _, state := range workers {
-		if state.Lease == nil || state.Lease.Token >= token {
+		if state.Holder == nil || state.Holder.Token >= token {
 			continue
 		}
-		if other := parseWorkerNote(state.Lease.Note); other.count != 0 && other.count != w.count {
-			return mismatch(strings.TrimPrefix(state.Resource, w.prefix), other.count)
+		if other := parseWorkerNote(state.Holder.Note); other.count != 0 && other.count != w.count {
+			return w.countMismatch(strings.TrimPrefix(state.Resource, w.prefix), other.count)
 		}
 	}
+	return nil
+}
+
+// checkShards fails if the holder of a shard uses a different shard count.
+func (w *shardWorker) checkShards(ctx context.Context) error {
 	read, err := w.client.get(ctx, w.group, w.client.config.Timeout, nil)
 	if err != nil {
 		return err
 	}
 	for _, lease := range read.response.State.leases() {
 		if lease.Slots != 0 && lease.Slots != w.count {
-			return mismatch(lease.Holder, lease.Slots)
+			return w.countMismatch(lease.Holder, lease.Slots)
 		}
 	}
 	return nil
+}
+
+func (w *shardWorker) countMismatch(worker string, count int) error {
+	return badField("the number of shards", w.count, fmt.Sprintf("%d, because the worker %q of %s uses that shard count; "+
+		"to change it, stop all workers, and move the data to a group with a new name", count, worker, quoteName(w.group)))
 }
 
 // announce keeps the note of the worker's lease up to date.
@@ -122,15 +127,18 @@ func (w *shardWorker) followWorkers(ctx context.Context, lease *Lease) error {
 	for ctx.Err() == nil {
 		listing, err := w.client.list(ctx, w.prefix, watched)
 		if err == nil && watched == nil {
-			err = w.checkCount(ctx, listing.response.Resources, lease.token)
+			// Read the shards after the workers, because a worker can leave and still hold its shards.
+			if err = w.checkWorkers(listing.resources, lease.token); err == nil {
+				err = w.checkShards(ctx)
+			}
 		}
 		if err != nil {
 			return err
 		}
 		watched = listing.link.node
 		w.hasJoined.Store(true)
-		w.sendListing(listing.response.Resources, lease)
-		request, hasWorked := watchRequest{Prefix: w.prefix, AfterRevision: listing.response.Revision}, false
+		w.sendListing(listing.resources, lease)
+		request, hasWorked := watchRequest{Prefix: w.prefix, AfterRevision: listing.revision}, false
 		fault := listing.link.watch(ctx, listing.clusterID, request, w.client.config.Timeout, func(m watchResponse) {
 			hasWorked = true
 			for _, event := range m.Events {
@@ -146,12 +154,12 @@ func (w *shardWorker) followWorkers(ctx context.Context, lease *Lease) error {
 	return ctx.Err()
 }
 
-func (w *shardWorker) sendListing(workers []resourceState, own *Lease) {
+func (w *shardWorker) sendListing(workers []ResourceStatus, own *Lease) {
 	members, isListed := map[rank]workerLease{}, false
 	for _, state := range workers {
-		if state.Lease != nil {
-			members[rankOf(state.Resource)] = workerLease{state.Lease.Token, parseWorkerNote(state.Lease.Note)}
-			isListed = isListed || state.Lease.Token == own.token
+		if state.Holder != nil {
+			members[rankOf(state.Resource)] = workerLease{state.Holder.Token, parseWorkerNote(state.Holder.Note)}
+			isListed = isListed || state.Holder.Token == own.token
 		}
 	}
 	if isListed {

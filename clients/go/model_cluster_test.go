@@ -69,11 +69,15 @@ type message struct {
 		Note, MaxCommitDelay                                    string
 		RequestIDs                                              []string
 		WorkStopped, IsAbandoned                                bool
+		Writes                                                  []struct{ Resource, Token string }
 	}
 	response chan *http.Response // nil resets the connection
+	batch    []*message          // all items of its Batch; nil for a unary call
+	isQueued bool                // whether its result is "waiting"
 
 	network                  network
 	sentAt, dueAt            time.Duration
+	sentTime                 time.Time
 	suspended, longSuspended time.Duration // those of the model at sentAt
 	variant                  int           // chooses among the errors that the network can send
 	claims                   []*claim
@@ -101,7 +105,7 @@ func (r *message) String() string {
 }
 
 func (r *message) isForStore() bool {
-	return r.method == "Get" || r.method == "List" || r.method == "Write"
+	return r.method == "Get" || r.method == "List" || r.method == "Write" || r.method == "WriteBatch"
 }
 
 func (r *message) isRefused() bool { return r.network == refuses || r.network == refusesLate }
@@ -134,8 +138,14 @@ func (m *model) RoundTrip(request *http.Request) (*http.Response, error) {
 	if r.method == "Get" && strings.Contains(request.URL.Path, "LeaseService") {
 		return jsonResponse(http.StatusForbidden, object{"reason": "NOT_ALLOWED", "metadata": notApplied}), nil
 	}
+	if r.method == "Batch" {
+		return m.roundTripBatch(request)
+	}
 	if err := json.NewDecoder(request.Body).Decode(&r.body); err != nil {
 		panic(err)
+	}
+	for _, write := range r.body.Writes {
+		r.body.Resource, r.body.Token = write.Resource, write.Token
 	}
 	m.inbox <- func() { m.send(r) }
 	select {
@@ -157,7 +167,7 @@ func (m *model) send(r *message) {
 		r.answerNow(jsonResponse(http.StatusOK, object{})) // A try-lock has reached its deadline.
 		return
 	}
-	r.network, r.sentAt, r.dueAt = m.network, m.now(), m.now()
+	r.network, r.sentAt, r.dueAt, r.sentTime = m.network, m.now(), m.now(), time.Now()
 	r.suspended, r.longSuspended, r.variant = m.suspended, m.longSuspended, m.random.IntN(3)
 	if r.isRefused() && r.method != "Acquire" && r.method != "Renew" {
 		r.network = healthy
@@ -201,9 +211,11 @@ func (m *model) send(r *message) {
 		r.dueAt = leasehold.Forever
 	}
 	if freeAt := r.claims[0].holder.freeAt; r.method == "Acquire" && r.network == healthy && m.now() < freeAt {
-		r.network, r.dueAt = holdsRequests, freeAt // The claim waits in the queue.
+		if r.isQueued = r.batch != nil; !r.isQueued {
+			r.network, r.dueAt = holdsRequests, freeAt // The claim waits in the queue.
+		}
 	}
-	if r.network != holdsRequests && r.network != leaderless && r.network != refuses {
+	if !r.isQueued && r.network != holdsRequests && r.network != leaderless && r.network != refuses {
 		m.apply(r)
 	}
 	m.inFlight = append(m.inFlight, r)
@@ -263,13 +275,28 @@ func (m *model) deliverNext() bool {
 	if at < 0 {
 		return false
 	}
-	r := m.inFlight[at]
-	m.inFlight = slices.Delete(m.inFlight, at, at+1)
+	for _, r := range m.takeInFlight(m.inFlight[at]) {
+		m.deliver(r)
+	}
+	return true
+}
+
+func (m *model) deliver(r *message) {
 	if r.network == holdsRequests {
 		m.apply(r)
 	}
 	if r.ctx.Err() != nil {
-		return true
+		return
+	}
+	if r.isQueued {
+		m.reach(true, "a batch queues a claim")
+		r.response <- queued()
+		return
+	}
+	defer func() { r.response <- r.encodeResponse() }()
+	if m.isIgnored(r) {
+		m.reach(true, "a batch outlasts one of its calls")
+		return
 	}
 	m.log("    <- %v: %v (the network %s)", r, r.results, r.network)
 	for i, c := range r.claims {
@@ -281,8 +308,6 @@ func (m *model) deliverNext() bool {
 			m.onResponse(c, r, r.results[i])
 		}
 	}
-	r.response <- r.encodeResponse()
-	return true
 }
 
 func (r *message) encodeResponse() *http.Response {
@@ -299,12 +324,8 @@ func (r *message) encodeResponse() *http.Response {
 		}[r.variant])
 	case r.isRefused():
 		return r.encodeRefusal()
-	case r.results[0].refusal != "":
-		return jsonResponse(http.StatusBadRequest, object{
-			"reason": r.results[0].refusal, "message": "the store refuses", "metadata": notApplied,
-		})
 	case r.isForStore():
-		return jsonResponse(http.StatusOK, object{})
+		return r.encodeStoreResponse()
 	case r.method == "Cancel":
 		if result := r.results[0]; result.endReason == "" {
 			return jsonResponse(http.StatusOK, object{"wasLive": true, "releasedToken": fmt.Sprint(result.token)})
@@ -327,6 +348,19 @@ func (r *message) encodeResponse() *http.Response {
 		results = append(results, object{field: body})
 	}
 	return jsonResponse(http.StatusOK, object{"results": results})
+}
+
+// encodeStoreResponse gives all writes of a batch the same result.
+func (r *message) encodeStoreResponse() *http.Response {
+	status, field, body := http.StatusOK, "written", object{}
+	if refusal := r.results[0].refusal; refusal != "" {
+		status, field = http.StatusBadRequest, "failed"
+		body = object{"reason": refusal, "message": "the store refuses", "metadata": notApplied}
+	}
+	if r.method == "WriteBatch" {
+		return jsonResponse(http.StatusOK, object{"results": slices.Repeat([]object{{field: body}}, len(r.body.Writes))})
+	}
+	return jsonResponse(status, body)
 }
 
 var notApplied = object{"applied": "no"}
@@ -375,7 +409,7 @@ func (m *model) rotateBearer() {
 	must(m.t, os.WriteFile(m.bearerFile, fmt.Append(nil, "secret-", m.bearer.Add(1)), 0o600))
 	for _, h := range m.holders {
 		for at, r := range slices.Backward(m.inFlight) {
-			if c := r.claims[0]; c == h.claim && r.method == "Acquire" && r.dueAt == h.freeAt && r.ctx.Err() == nil {
+			if c := r.claims[0]; c == h.claim && r.method == "Acquire" && r.batch == nil && r.dueAt == h.freeAt && r.ctx.Err() == nil {
 				m.inFlight, c.interrupted = slices.Delete(m.inFlight, at, at+1), r
 				r.response <- notAuthenticated()
 				m.settle()

@@ -67,6 +67,8 @@ var importantStates = []string{
 	"an unknown refusal leaves a live claim",
 	"a lease survives a renewal that got NOVA", "a lease survives a renewal that got NOT_AUTHENTICATED",
 	"lost: a new reason",
+	"a batch has a call of Acquire", "a batch has a call of Cancel", "a batch queues a claim",
+	"a batch outlasts one of its calls", "the store refuses the token of a WriteBatch",
 	"the log names a pause", "the log names a node", "the log warns of an unconfirmed release",
 }
 

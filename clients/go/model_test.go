@@ -71,6 +71,9 @@ var events = []struct {
 	{4, func(m *model, _ *holder) { m.rotateBearer() }},
 	{2, func(m *model, _ *holder) { m.acquire(); m.settle(); m.rotateBearer() }},
 	{2, func(m *model, h *holder) { m.useStore(h); m.settle(); m.end(h) }},
+	{3, (*model).acquireTogether},
+	{3, (*model).endTogether},
+	{2, (*model).writeTogether},
 	{6, (*model).tryLock},
 	{2, (*model).tryLockAfterLostCancel},
 	{2, func(m *model, h *holder) { m.useStore(h); m.settle(); m.tryLock(h) }},
@@ -454,11 +457,13 @@ func (m *model) setNote(h *holder) {
 	}()
 }
 
-func (m *model) useStore(h *holder) {
+func (m *model) useStore(h *holder) { m.callStore(h, pick(m, "Get", "List", "Put", "Put", "Once")) }
+
+func (m *model) callStore(h *holder, method string) {
 	if h.lease == nil {
 		return
 	}
-	method, ctx, data := pick(m, "Get", "List", "Put", "Put", "Once"), m.t.Context(), m.store.Fenced(h.lease)
+	ctx, data := m.t.Context(), m.store.Fenced(h.lease)
 	m.log("%v calls %s of the store", h, method)
 	go func() {
 		var err error

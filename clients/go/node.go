@@ -63,6 +63,7 @@ type link struct {
 	// rejection is why the server closed the latest connection immediately, which net/http does not report.
 	rejection atomic.Pointer[error]
 	tls       atomic.Pointer[tls.Config] // the settings of the latest connection
+	hint      atomic.Pointer[string]     // the leader's node id from the latest response, until followHint takes it
 
 	// Guarded by node.mu.
 	answeredAt time.Time
@@ -259,6 +260,11 @@ func (l *link) send(ctx context.Context, method, clusterID, bearer string, heade
 		return nil, l.node.connectionError(err)
 	}
 	l.node.cluster.hasResponded.Store(true)
+	if leaderID := answer.Header[leaderHeader]; len(leaderID) > 0 {
+		l.hint.Store(&leaderID[0])
+	} else {
+		l.hint.Store(nil)
+	}
 	if answer.StatusCode == http.StatusOK {
 		return answer.Body, nil
 	}
@@ -273,7 +279,9 @@ func (l *link) send(ctx context.Context, method, clusterID, bearer string, heade
 func (l *link) read(body io.ReadCloser, response any) *Error {
 	defer body.Close()
 	content, err := io.ReadAll(io.LimitReader(body, responseBytesMax))
-	if err == nil {
+	if page, isPage := response.(*encodedPage); err == nil && isPage {
+		err = page.read(content)
+	} else if err == nil {
 		err = json.Unmarshal(content, response)
 	}
 	if err != nil {
@@ -283,6 +291,9 @@ func (l *link) read(body io.ReadCloser, response any) *Error {
 }
 
 func encode(request any) []byte {
+	if body, isEncoded := request.(json.RawMessage); isEncoded {
+		return body
+	}
 	body, err := json.Marshal(request)
 	if err != nil {
 		panic(err) // The requests in wire.go have only strings, numbers and bytes.
@@ -301,6 +312,18 @@ func (n *node) serverError(sent *wireError) *Error {
 		failure.Reason, failure.Message = "DATABASE_UNAVAILABLE", n.String()+" has another database now, and not all stores have confirmed it"
 	} else if failure.isFault() {
 		failure.Message = n.quote(failure)
+	}
+	return failure
+}
+
+// itemError converts the error of one item of a batch. sent is nil if the item has a result of an unknown kind.
+func (l *link) itemError(sent *wireError) *Error {
+	if sent == nil {
+		return newError("OUTCOME_UNKNOWN", "%s sent a result that this client does not know; upgrade the client", l.node)
+	}
+	failure := l.node.serverError(sent)
+	if failure.Reason == "NOT_ALLOWED" && l.afterRotation(failure, "") != nil {
+		return failure.asOutage() // The retry has the new certificate.
 	}
 	return failure
 }

@@ -40,6 +40,26 @@ func (s script) RoundTrip(request *http.Request) (*http.Response, error) {
 	return s(slices.Index(threeNodes, request.URL.Host), path.Base(request.URL.Path), request)
 }
 
+// unbatched is a script that passes the items of a Batch to s, in order, as unary calls.
+func (s script) unbatched(node int, method string, request *http.Request) (*http.Response, error) {
+	if method != "Batch" {
+		return s(node, method, request)
+	}
+	items, results := splitBatch(request), batchResults{}
+	for _, method := range []string{"Cancel", "Acquire"} {
+		for _, body := range items[method] {
+			request := request.Clone(request.Context())
+			request.Body = io.NopCloser(bytes.NewReader(body))
+			response, err := s(node, method, request)
+			if err != nil {
+				return nil, err
+			}
+			results.add(method, response)
+		}
+	}
+	return results.response(), nil
+}
+
 func fakeClocks() clock.Sample {
 	now := time.Duration(time.Now().UnixNano())
 	return clock.Sample{Monotonic: now, Raw: now, Boot: now}
@@ -239,7 +259,7 @@ func TestQueuedWritesShareADeadlineOnlyInAnOutage(t *testing.T) {
 	inFakeTime(t, func(t *testing.T) {
 		var isSilent atomic.Bool
 		nodes := script(func(_ int, method string, r *http.Request) (*http.Response, error) {
-			if method != "Write" {
+			if !strings.HasPrefix(method, "Write") {
 				return respond(false)
 			}
 			if isSilent.Load() {
@@ -247,7 +267,7 @@ func TestQueuedWritesShareADeadlineOnlyInAnOutage(t *testing.T) {
 				return nil, r.Context().Err()
 			}
 			time.Sleep(150 * time.Millisecond)
-			return jsonResponse(http.StatusOK, object{}), nil
+			return jsonResponse(http.StatusOK, object{"results": []object{{"written": object{}}, {"written": object{}}}}), nil
 		})
 		config := leasehold.Config{Stores: threeNodes, Timeout: time.Second}
 		client := connectTo(t, config, nodes)
@@ -257,8 +277,9 @@ func TestQueuedWritesShareADeadlineOnlyInAnOutage(t *testing.T) {
 		lease := acquire(t, client, "a", leasehold.Options{})
 		passedOn, err := store.FencedBy(lease.Grant())
 		must(t, err)
+		halfBatch := slices.Repeat([]leasehold.Mutation{leasehold.Delete("key")}, 500)
 		for name, call := range map[string]func() error{
-			"a numbered write":    func() error { return errorOf(store.Fenced(lease).Put(t.Context(), "key", nil)) },
+			"a numbered write":    func() error { return errorOf(store.Fenced(lease).Write(t.Context(), halfBatch...)) },
 			"an unnumbered write": func() error { return errorOf(passedOn.Put(t.Context(), "key", nil)) },
 		} {
 			for _, isOutage := range []bool{false, true} {
@@ -519,7 +540,7 @@ func TestAStopNoticeOrLossOfOneLeaseAbandonsItsWholeSetAndALossIsReported(t *tes
 			var abandoned atomic.Int64
 			var firstID atomic.Value
 			config := leasehold.Config{Logger: slog.New(slog.DiscardHandler)}
-			client := connectTo(t, config, func(_ int, method string, r *http.Request) (*http.Response, error) {
+			client := connectTo(t, config, script(func(_ int, method string, r *http.Request) (*http.Response, error) {
 				var request struct {
 					RequestID   string
 					RequestIDs  []string
@@ -543,7 +564,7 @@ func TestAStopNoticeOrLossOfOneLeaseAbandonsItsWholeSetAndALossIsReported(t *tes
 					}
 				}
 				return jsonResponse(http.StatusOK, object{"results": results}), nil
-			})
+			}).unbatched)
 			set, err := client.AcquireAll(t.Context(), []string{"a", "b"}, leasehold.Options{})
 			if must(t, err); event == "its release" {
 				must(t, set.Get("a").Release(t.Context()))

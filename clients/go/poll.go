@@ -32,6 +32,7 @@ func (r *retrier[T]) onPollEnd(ctx context.Context, a *attempt[T]) (time.Duratio
 		if r.faults.count > 0 {
 			r.cluster.prefer(n)
 		}
+		a.link.followHint()
 		r.faults, r.unaccepted, r.mayBeSkipped = faults{}, nil, false
 		return r.send(ctx, nil), nil
 	}
@@ -48,6 +49,13 @@ func (r *retrier[T]) onPollEnd(ctx context.Context, a *attempt[T]) (time.Duratio
 	return next, err
 }
 
+// onQueued starts the first poll, after a Batch has queued the claim.
+func (r *retrier[T]) onQueued(ctx context.Context, a *attempt[T]) time.Duration {
+	a.link.followHint()
+	r.first = nil // The poll is no retry.
+	return r.send(ctx, nil)
+}
+
 // recordPoll records the failure of any poll. A node that ends a poll without refusing it has probably queued the claim.
 func (r *retrier[T]) recordPoll(a *attempt[T]) {
 	r.wasQueued = r.wasQueued || a.failure.mayBeApplied() && time.Since(a.began) < a.limit+a.grace
@@ -56,7 +64,8 @@ func (r *retrier[T]) recordPoll(a *attempt[T]) {
 // hasNoRoom reports whether a refusal at the limit ends a new waiter. If a poll has had no response, the claim may be
 // queued, so the waiter first retries for most of the request timeout.
 func (r *retrier[T]) hasNoRoom() bool {
-	return !r.wasQueued && (r.unsettled == 0 && r.cluster.hasOnly(r.faults.nodes) || time.Since(r.first.began) > r.cluster.timeout*4/5)
+	isSettled := r.unsettled == 0 || r.unsettled == 1 && r.isQueuedByBatch
+	return !r.wasQueued && (isSettled && r.cluster.hasOnly(r.faults.nodes) || time.Since(r.first.began) > r.cluster.timeout*4/5)
 }
 
 // onSilentPoll records that the latest poll has outlasted its timeout. That poll stays open a little longer, because the

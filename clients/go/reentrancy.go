@@ -30,17 +30,15 @@ func (c *Client) isNested(ctx context.Context, resource string, options Options)
 }
 
 // acquireNested is like acquire, but does not wait, because the outer lease ends only after this call.
-func (c *Client) acquireNested(ctx context.Context, resource string, options Options, waitEnds time.Time) (*Lease, error) {
-	if options.Wait = 0; time.Until(waitEnds) > 0 {
-		waitEnds = time.Now()
-	}
-	lease, err := c.acquire(ctx, resource, options, waitEnds)
+func (c *Client) acquireNested(ctx context.Context, request *acquireRequest, options Options, waitEnds time.Time) (*Lease, error) {
+	options, waitEnds = withoutWait(options, waitEnds)
+	lease, err := c.acquire(ctx, request, options, waitEnds)
 	refusal := detailsOf(err)
 	if refusal.Reason == "KIND_MISMATCH" {
 		mentionOwnLease(refusal)
 	}
 	if refusal.Metadata["same_client"] != "" {
-		c.config.Logger.Warn("leasehold: work cannot acquire its own resource; "+notReentrant, "resource", resource)
+		c.config.Logger.Warn("leasehold: work cannot acquire its own resource; "+notReentrant, "resource", request.Resource)
 	}
 	return lease, err
 }

@@ -28,6 +28,9 @@ type ownClaim struct {
 	delay time.Duration
 	// livesUntil is the earliest expiry of a claim that the application never got. Its Cancel skips the delay before then.
 	livesUntil clock.Moment
+	// isUnheard says that the claim went to an endpoint that has never responded. Close does not wait for its Cancel,
+	// because the settings are probably wrong.
+	isUnheard bool
 }
 
 func newOwnClaim(resource, holder, clusterID string, options Options, ttl time.Duration) ownClaim {
@@ -111,7 +114,8 @@ func (r *remnants) addDelay(claim ownClaim) {
 
 func (r *remnants) delay(resource, clusterID string) *lockDelay {
 	if entry := r.byResource[resource]; entry != nil && entry.delay != nil {
-		if entry.delay.clusterID == clusterID && time.Now().Before(entry.delay.until) {
+		// The first claim of a client can end before the client knows its cluster.
+		if cmp.Or(entry.delay.clusterID, clusterID) == clusterID && time.Now().Before(entry.delay.until) {
 			return entry.delay
 		}
 	}

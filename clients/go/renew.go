@@ -228,6 +228,7 @@ func (c *Client) renew(r *renewal) {
 	if isConfirmed && r.isRetry {
 		c.cluster.prefer(r.link.node)
 	}
+	r.link.followHint()
 	c.visitBy(now.Add(next))
 }
 

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 )
@@ -21,8 +20,9 @@ type LeaseSet struct {
 // AcquireAll is like [Client.Acquire] for several resources: it returns all leases or none. [Options.Wait] applies to
 // all of them together, and so does [Config.Timeout]. A repeated name counts once.
 //
-// The client holds the first leases while it waits for the next. Two calls never deadlock, because all clients acquire
-// their resources in byte order of the names. After an error, the unused leases end without a lock-delay.
+// One request claims up to 1,000 free resources. The client holds the first leases while it waits for the next. Two calls
+// never deadlock, because all clients acquire their resources in byte order of the names. After an error, the unused
+// leases end without a lock-delay.
 func (c *Client) AcquireAll(ctx context.Context, resources []string, options Options) (*LeaseSet, error) {
 	if len(resources) == 0 {
 		return nil, badField("the number of resources", 0, "at least 1")
@@ -81,36 +81,15 @@ func (c *Client) acquireAll(ctx context.Context, resources []string, options Opt
 		if err == nil && handOverAll(leases) {
 			return leases, nil
 		}
-		deadline := waitEnds.Add(c.config.Timeout)
-		discarding, cancel := context.WithDeadline(ctx, deadline)
-		_ = endAll(discarding, leases, (*Lease).discard) // Without a response, the releases continue in the background.
-		if cancel(); err != nil {
+		if c.discardAll(ctx, leases, waitEnds); err != nil {
 			c.config.logs.flush()
 			return nil, err
 		}
 		// A lease got a stop notice while the client waited for another. Start over to preserve the lock order.
-		if !time.Now().Before(deadline) {
+		if !time.Now().Before(waitEnds.Add(c.config.Timeout)) {
 			return nil, newError("OUTCOME_UNKNOWN", "%q were not held together in time, because one lease ended early", resources)
 		}
 	}
-}
-
-// acquireEach acquires the resources in order. On error, it also returns the leases acquired so far.
-func (c *Client) acquireEach(
-	ctx context.Context, resources []string, options Options, waitEnds time.Time,
-) (leases []*Lease, err error) {
-	for _, resource := range resources {
-		acquire := c.acquire
-		if c.isNested(ctx, resource, options) {
-			acquire = c.acquireNested
-		}
-		lease, err := acquire(ctx, resource, options, waitEnds)
-		if err != nil {
-			return leases, err
-		}
-		leases = append(leases, lease)
-	}
-	return leases, nil
 }
 
 func handOverAll(leases []*Lease) bool {
@@ -122,18 +101,31 @@ func handOverAll(leases []*Lease) bool {
 	return true
 }
 
-// endAll ends the leases concurrently, so that they share one timeout.
-func endAll(ctx context.Context, leases []*Lease, end func(*Lease, context.Context) error) error {
-	failures := make([]error, len(leases))
-	var running sync.WaitGroup
-	for i, lease := range leases {
-		running.Add(1)
-		go func() {
-			defer running.Done()
-			failures[i] = end(lease, ctx)
-		}()
+// discardAll ends leases that the application never received. It skips nil.
+func (c *Client) discardAll(ctx context.Context, leases []*Lease, waitEnds time.Time) {
+	leases = slices.DeleteFunc(slices.Clone(leases), func(l *Lease) bool { return l == nil })
+	for _, l := range leases {
+		l.mu.Lock()
+		l.isInUse = false
+		l.mu.Unlock()
 	}
-	running.Wait()
+	deadline := waitEnds.Add(c.config.Timeout)
+	ctx, cancel := context.WithDeadline(ctx, deadline)
+	defer cancel()
+	_ = c.endAll(ctx, leases, byRelease) // Without a response, the releases continue in the background.
+}
+
+// endAll ends the leases together, so that they share a request and a timeout.
+func (c *Client) endAll(ctx context.Context, leases []*Lease, how ending) error {
+	convoy := c.batcher.newConvoy()
+	for _, l := range leases {
+		l.beginEnd(how, convoy)
+	}
+	convoy.start()
+	failures := make([]error, len(leases))
+	for i, l := range leases {
+		failures[i] = l.end(ctx, how)
+	}
 	return errors.Join(failures...)
 }
 
@@ -169,8 +161,10 @@ func (s *LeaseSet) Release(ctx context.Context) error {
 	for _, l := range s.leases {
 		l.readClock()
 	}
-	return endAll(ctx, s.leases, (*Lease).Release)
+	return s.leases[0].client.endAll(ctx, s.leases, byRelease)
 }
 
 // Abandon calls [Lease.Abandon] for all leases, and joins their errors.
-func (s *LeaseSet) Abandon(ctx context.Context) error { return endAll(ctx, s.leases, (*Lease).Abandon) }
+func (s *LeaseSet) Abandon(ctx context.Context) error {
+	return s.leases[0].client.endAll(ctx, s.leases, byAbandon)
+}

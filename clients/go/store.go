@@ -118,7 +118,7 @@ func (s *Store) get(ctx context.Context, deadline time.Time, request storeReques
 }
 
 func (s *Store) list(ctx context.Context, deadline time.Time, request storeRequest, prefix string) ([]Entry, error) {
-	request.Prefix, request.PageSize = prefix, pageSize
+	request.Prefix, request.PageSize = prefix, storePageSize
 	var entries []Entry
 	for {
 		page, err := s.send(ctx, &call{method: "List", deadline: deadline}, request)
@@ -152,13 +152,18 @@ func (s *Store) send(ctx context.Context, call *call, request storeRequest) (sto
 	if ctx.Err() != nil {
 		return storeResponse{}, interrupted(ctx, nil)
 	}
+	request.ClusterID = cmp.Or(request.ClusterID, s.config.ClusterID)
+	return s.run(ctx, call, func(databaseID string) any {
+		request.DatabaseID = databaseID
+		return request
+	})
+}
+
+// run runs a call, even after Close. request builds the message for one attempt.
+func (s *Store) run(ctx context.Context, call *call, request func(databaseID string) any) (storeResponse, error) {
 	stores := s.connect()
 	defer s.addCalls(-1)
-	request.ClusterID = cmp.Or(request.ClusterID, s.config.ClusterID)
-	call.request = func() any {
-		request.DatabaseID = stores.currentID()
-		return request
-	}
+	call.request = func() any { return request(stores.currentID()) }
 	answer, err := runWhenReady[storeResponse](ctx, stores, call)
 	if err != nil {
 		return storeResponse{}, err

@@ -22,6 +22,13 @@ func (c *cluster) surveyAll() {
 	}
 }
 
+// surveyIfDue starts a survey if the last one is older than c.surveyGap. The caller holds c.mu.
+func (c *cluster) surveyIfDue() {
+	if time.Since(c.surveyedAt) >= c.surveyGap {
+		c.surveyAll()
+	}
+}
+
 // survey resolves a name again, and queries its cached nodes without waiting for DNS. The caller holds c.mu.
 func (c *cluster) survey(name *name) {
 	for _, n := range name.nodes {
@@ -61,7 +68,7 @@ func (c *cluster) lookUp(name *name, began time.Time) {
 		if at := slices.IndexFunc(old, func(other *node) bool { return other.address == n.address }); at >= 0 {
 			n = old[at]
 		} else {
-			n.status = status{isSilent: true, failure: newError("UNREACHABLE", "%s does not respond", n)}
+			n.status = status{isSilent: true, isPending: true, failure: newError("UNREACHABLE", "%s does not respond", n)}
 			c.unanswered++
 			c.spawn(func() { c.ask(name, n) })
 		}
@@ -104,16 +111,42 @@ func (c *cluster) ask(name *name, n *node) {
 		}
 		return
 	}
-	n.status = status{clusterID: answer.ClusterID, members: len(answer.Members), at: time.Now()}
+	n.status = status{
+		clusterID: answer.ClusterID, nodeID: answer.NodeID, members: len(answer.Members), at: time.Now(),
+		isAvoided: took >= c.hedgeAfter,
+	}
 	if c.answeredAt.IsZero() {
 		c.answeredAt = time.Now().Add(min(took, c.timeout/4))
 	}
 	if answer.ClusterID == c.id || c.id == "" && !name.isLearned {
 		isLeader := answer.Role == "NODE_ROLE_LEADER"
-		if c.preferred == nil || isLeader && took < c.hedgeAfter {
+		if c.preferred == nil || isLeader && !n.status.isAvoided {
 			c.preferred = n
 		}
 		c.learn(answer, isLeader)
+	}
+}
+
+// followHint prefers the leader that a follower has named on this link, unless the client has had trouble with that node.
+// Then, or if the node is unknown, a survey decides. Only a new hint causes one, because a firewall can hide the leader
+// for good.
+func (l *link) followHint() {
+	leaderID, c := l.hint.Swap(nil), l.node.cluster
+	if leaderID == nil {
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	isNew := c.hintedID != *leaderID
+	c.hintedID = *leaderID
+	at := slices.IndexFunc(c.ring, func(n *node) bool {
+		return n != l.node && n.status.nodeID == *leaderID && n.status.clusterID == c.id && !n.status.isAvoided && !n.isOverdue()
+	})
+	if at >= 0 {
+		c.preferred = c.ring[at]
+	} else if isNew {
+		c.surveyGap = min(c.surveyGap, surveyGapMin)
+		c.surveyIfDue()
 	}
 }
 

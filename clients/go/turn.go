@@ -1,43 +1,34 @@
 package leasehold
 
-import (
-	"context"
-	"time"
-)
+// The writes of a token wait for their turn. That wait counts towards the deadline of a write only if a fault has ended an
+// earlier one, so that a long queue is no error.
 
-// A writeTurn admits one write of a token at a time.
-type writeTurn struct {
-	lock     chan struct{} // protects failedAt
-	failedAt time.Time     // when the last fault has ended a write
-}
+import "time"
 
-func newWriteTurn() *writeTurn { return &writeTurn{lock: make(chan struct{}, 1)} }
+// A writeOutage remembers when a fault has last ended a write of one queue.
+type writeOutage struct{ failedAt time.Time }
 
-// inTurn calls send after the earlier writes have ended. That wait counts towards the deadline of the write only if a fault
-// has ended one of them, so that a long queue is no error.
-func (s *Store) inTurn(ctx context.Context, turn *writeTurn, write *call, send func() (storeResponse, error)) (storeResponse, error) {
-	began := time.Now()
-	select {
-	case turn.lock <- struct{}{}:
-		defer func() { <-turn.lock }()
-	case <-ctx.Done():
-		return storeResponse{}, interrupted(ctx, nil)
-	}
-	if !turn.failedAt.After(began) {
-		began = time.Now()
-	}
-	if write.deadline = began.Add(s.config.Timeout); !s.hasTimeToSend(write) {
-		return storeResponse{}, newError("UNREACHABLE", "the write was not sent, because an earlier one got no definite response")
-	}
-	response, err := send()
+// record records the result of a write.
+func (o *writeOutage) record(err error) {
 	// The error of an interrupted call is not an *Error.
 	if failure, isOwn := err.(*Error); isOwn && failure.isFault() {
-		turn.failedAt = time.Now()
+		o.failedAt = time.Now()
 	}
-	return response, err
+}
+
+// deadline returns the deadline of a write whose turn has come, and which has waited since began.
+func (o *writeOutage) deadline(s *Store, began time.Time) time.Time {
+	if o.failedAt.After(began) {
+		return began.Add(s.config.Timeout)
+	}
+	return s.deadline()
 }
 
 // hasTimeToSend is false in the last tenth of the timeout, because a timeout would make the outcome of the write unknown.
-func (s *Store) hasTimeToSend(write *call) bool {
-	return time.Until(write.deadline) > s.config.Timeout/10
+func (s *Store) hasTimeToSend(deadline time.Time) bool {
+	return time.Until(deadline) > s.config.Timeout/10
+}
+
+func notSent() *Error {
+	return newError("UNREACHABLE", "the write was not sent, because an earlier one got no definite response")
 }

@@ -5,6 +5,7 @@ import (
 	"strconv"
 	"sync"
 	"sync/atomic"
+	"time"
 )
 
 // unnumberedWrites sends the writes of one handle that have no sequence number.
@@ -18,8 +19,10 @@ type unnumberedWrites struct {
 
 // A writeQueue admits one write of a token at a time, because concurrent ones would refuse each other.
 type writeQueue struct {
-	writes   int        // protected by writeQueues.mu
-	turn     *writeTurn // protects revision
+	writes int // protected by writeQueues.mu
+
+	turn     chan struct{} // a lock for the fields below
+	outage   writeOutage
 	revision uint64
 }
 
@@ -38,7 +41,7 @@ func (q *writeQueues) join(name queueName) (queue *writeQueue, leave func()) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if queue = q.byName[name]; queue == nil {
-		queue = &writeQueue{turn: newWriteTurn()}
+		queue = &writeQueue{turn: make(chan struct{}, 1)}
 		q.byName[name] = queue
 	}
 	queue.writes++
@@ -62,11 +65,21 @@ func (u *unnumberedWrites) observe(revision uint64) {
 func (u *unnumberedWrites) send(ctx context.Context, s *Store, write *call, request storeRequest) (storeResponse, error) {
 	queue, leave := s.queues.join(queueName{request.Resource, request.Token})
 	defer leave()
-	return s.inTurn(ctx, queue.turn, write, func() (storeResponse, error) {
-		u.observe(queue.revision)
-		defer func() { queue.revision = u.revision.Load() }()
-		return u.sendUntilUnchanged(ctx, s, write, request)
-	})
+	began := time.Now()
+	select {
+	case queue.turn <- struct{}{}:
+		defer func() { <-queue.turn }()
+	case <-ctx.Done():
+		return storeResponse{}, interrupted(ctx, nil)
+	}
+	if write.deadline = queue.outage.deadline(s, began); !s.hasTimeToSend(write.deadline) {
+		return storeResponse{}, notSent()
+	}
+	u.observe(queue.revision)
+	response, err := u.sendUntilUnchanged(ctx, s, write, request)
+	queue.revision = u.revision.Load()
+	queue.outage.record(err)
+	return response, err
 }
 
 // sendUntilUnchanged runs the call again after each CONCURRENT_WRITE, until the timeout has passed.
@@ -81,7 +94,7 @@ func (u *unnumberedWrites) sendUntilUnchanged(ctx context.Context, s *Store, wri
 			return response, err
 		}
 		revision, unreadable := strconv.ParseUint(failure.Metadata["revision"], 10, 64)
-		if unreadable != nil || !s.hasTimeToSend(write) || write.mayRetry != nil && !write.mayRetry() {
+		if unreadable != nil || !s.hasTimeToSend(write.deadline) || write.mayRetry != nil && !write.mayRetry() {
 			return response, err
 		}
 		u.observe(revision)

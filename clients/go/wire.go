@@ -5,6 +5,8 @@ package leasehold
 
 import (
 	"bytes"
+	"cmp"
+	"encoding/base64"
 	"fmt"
 	"slices"
 	"time"
@@ -33,8 +35,11 @@ var (
 
 const (
 	statusMethod = "/leasehold.lease.v1.ClusterService/Status"
-	// The largest page that the servers allow.
-	pageSize = 1_000
+	// A follower names its leader in this response header.
+	leaderHeader = "Leasehold-Leader-Id"
+	// The largest pages that the servers allow.
+	leasePageSize = 1_000
+	storePageSize = 1_000
 )
 
 // A duration is written in seconds, such as "1.500s".
@@ -69,6 +74,8 @@ type acquireRequest struct {
 	LockDelay   duration `json:"lockDelay,omitempty"`
 	Note        string   `json:"note,omitempty"`
 	HoldAtLeast duration `json:"holdAtLeast,omitempty"`
+	// PredecessorID is the request id of the previous claim in a round of AcquireAll.
+	PredecessorID []byte `json:"predecessorId,omitempty"`
 }
 
 type acquireResponse struct {
@@ -128,6 +135,19 @@ type cancelResponse struct {
 	ReleasedToken uint64 `json:"releasedToken,string"`
 }
 
+type batchResponse struct {
+	Cancels  []batchResult `json:"cancels"`
+	Acquires []batchResult `json:"acquires"`
+}
+
+// A batchResult has the fields of CancelResult and AcquireResult.
+type batchResult struct {
+	Cancelled *cancelResponse  `json:"cancelled"`
+	Acquired  *acquireResponse `json:"acquired"`
+	Waiting   *struct{}        `json:"waiting"`
+	Failed    *wireError       `json:"failed"`
+}
+
 type setNoteRequest struct {
 	RequestID []byte `json:"requestId"`
 	Note      string `json:"note"`
@@ -159,9 +179,23 @@ type listRequest struct {
 }
 
 type listResponse struct {
-	Resources     []resourceState
-	Revision      uint64 `json:",string"`
-	NextPageToken string
+	Resources []struct {
+		Resource    string        `json:"resource"`
+		Lease       *listedHolder `json:"lease"`
+		HolderCount int           `json:"holderCount,string"`
+		QueueLength int           `json:"queueLength,string"`
+	} `json:"resources"`
+	Revision      uint64 `json:"revision,string"`
+	NextPageToken string `json:"nextPageToken"`
+}
+
+// A listedHolder is the part of a lease that a Holder has. A long list is faster without the other fields.
+type listedHolder struct {
+	Name    string `json:"holder"`
+	Token   uint64 `json:"token,string"`
+	Note    string `json:"note"`
+	Slot    int    `json:"slot"`
+	Revoked bool   `json:"isRevoked"`
 }
 
 type watchRequest struct {
@@ -186,20 +220,21 @@ type wireEvent struct {
 
 type statusResponse struct {
 	ClusterID string
+	NodeID    string
 	Role      enum
 	Members   []struct{ ClientAddress string }
 }
 
 // A storeRequest has the fields of the store's Write, Get and List. Each method uses some of them.
 type storeRequest struct {
-	Resource   string           `json:"resource"`
-	Token      uint64           `json:"token,string,omitempty"`
-	ClusterID  string           `json:"clusterId,omitempty"`
-	Proof      []byte           `json:"proof,omitempty"`
-	DatabaseID string           `json:"databaseId"`
-	Sequence   uint64           `json:"sequence,string,omitempty"`
-	Mutations  []map[string]any `json:"mutations,omitempty"`
-	Key        string           `json:"key,omitempty"`
+	Resource   string         `json:"resource"`
+	Token      uint64         `json:"token,string,omitempty"`
+	ClusterID  string         `json:"clusterId,omitempty"`
+	Proof      []byte         `json:"proof,omitempty"`
+	DatabaseID string         `json:"databaseId"`
+	Sequence   uint64         `json:"sequence,string,omitempty"`
+	Mutations  []wireMutation `json:"mutations,omitempty"`
+	Key        string         `json:"key,omitempty"`
 	// UnchangedSince is a decimal revision, and is set in each write without a sequence number.
 	UnchangedSince string `json:"unchangedSince,omitempty"`
 	listRequest
@@ -207,7 +242,42 @@ type storeRequest struct {
 	isUnderLease bool // not sent; such a request also works after Store.Close
 }
 
+type wireMutation struct {
+	Put             *wireChange `json:"put,omitempty"`
+	Delete          *wireChange `json:"delete,omitempty"`
+	Append          *wireChange `json:"append,omitempty"`
+	ExpectedVersion *uint64     `json:"expectedVersion,string,omitempty"`
+}
+
+type wireChange struct {
+	Key   string `json:"key"`
+	Value []byte `json:"value,omitempty"`
+}
+
+// encodedSizeMax returns an upper bound for the JSON of the mutations. An escape has six bytes.
+func encodedSizeMax(mutations []wireMutation) (size int) {
+	for _, mutation := range mutations {
+		change := cmp.Or(mutation.Put, mutation.Delete, mutation.Append)
+		size += 80 + 6*len(change.Key) + base64.StdEncoding.EncodedLen(len(change.Value))
+	}
+	return size
+}
+
+type writeBatchRequest struct {
+	Writes []storeRequest `json:"writes"`
+
+	batch writeBatch // not sent; parallel to Writes
+}
+
+type writeResult struct {
+	Written *struct {
+		Revision uint64 `json:"revision,string"`
+	} `json:"written"`
+	Failed *wireError `json:"failed"`
+}
+
 type storeResponse struct {
+	Results       []writeResult
 	Revision      uint64 `json:",string"`
 	Entry         wireEntry
 	Entries       []wireEntry
@@ -221,7 +291,7 @@ type wireEntry struct {
 }
 
 type wireError struct {
-	Code            enum // a name, but a number in the result of a renewal
+	Code            enum // a name, but a number in the result of a renewal or of a batched call
 	Reason, Message string
 	Metadata        map[string]string
 	RetryAfter      duration
