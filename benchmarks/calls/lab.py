@@ -35,6 +35,7 @@ class Lab:
         self.stack, self.cluster, self.interface, self.command, self.sync_log = stack, cluster, interface, command, sync_log
         self.directory = cluster.directory
         self.numbers, self.last_try = itertools.count(), None
+        # `once(prepare, ...)` calls `prepare(lab, ...)` the first time, and then returns the same result.
         self.store, self.client, self.once = (
             cache(self.new_store),
             cache(self.new_client),

@@ -5,7 +5,7 @@ A commit needs two trips: one from the client to the leader, and one from there 
 
 import signal
 
-from lab import wait_promptly
+from lab import Lab, wait_promptly
 from rows import KIB, MIB, Table
 from testkit import expect
 
@@ -183,12 +183,11 @@ def shards_stop(lab):
 
 
 # A new connection costs one trip for TCP, and one for TLS.
-@row("acquire by a new client, leader listed first", 3, 0, target=4.5, varies=True)
-@row("acquire by a new client, leader listed last", 3, 2, target=4.5, varies=True, is_headline=True)
-@row("the same with TLS, leader listed first", 4, 0, target=5.5, varies=True, is_secure=True)
-@row("the same with TLS, leader listed last", 4, 2, target=5.5, varies=True, is_secure=True)
+@row("acquire by a new client, leader listed first", 3, 0, target=4.5, starts_clients=True)
+@row("acquire by a new client, leader listed last", 3, 2, target=4.5, starts_clients=True, is_headline=True)
+@row("the same with TLS", 4, 2, target=5.5, starts_clients=True, is_secure=True, is_headline=True)
 def first_acquire(lab, position):
-    client = lab.new_client(endpoints=lab.endpoints_with_leader_at(position))
+    client = lab.new_client(endpoints=lab.once(Lab.endpoints_with_leader_at, position))
     with lab.timed():
         lease = acquire(client, lab.name())
     release(lease)

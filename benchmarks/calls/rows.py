@@ -20,7 +20,7 @@ class Row:
     engine: str | None = None
     is_secure: bool = False
     is_headline: bool = False  # docs/performance.md shows it even if it meets its target
-    varies: bool = False  # a random choice of the client changes the trips, so the median counts, and not the minimum
+    starts_clients: bool = False  # each try starts a driver
     without: tuple = ()  # the interfaces that lack the feature
 
 

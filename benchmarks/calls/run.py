@@ -7,6 +7,7 @@ A trip is a serial round trip. Each row runs with delayed packets, and again wit
 the round trip, is the number of trips. So CPU time, fsyncs and sleeps do not count as trips. They are in the time without delay.
 
 Each interface has a process with its own network namespace and servers. With the delay, they run together, because they mostly wait.
+The rows that start new clients run alone.
 """
 
 import argparse
@@ -21,7 +22,7 @@ import sys
 import time
 from pathlib import Path
 
-from testkit import ROOT, Cluster, Failure, run_script, temporary_directory
+from testkit import ROOT, Cluster, Failure, expect, run_script, temporary_directory
 
 sys.path += [str(ROOT / it) for it in ("benchmarks/comparison", "tests/conformance", "tests/system/postgresql", "tests/system/postgresql/libraries")]
 import beside_peers
@@ -36,6 +37,8 @@ from lab import Lab, SecureCluster
 INTERFACES = [*programs.DRIVERS, "CLI"]
 # Seconds. After this time, a slow row gets no more than two tries.
 ROW_TIME = 3
+# Seconds for each row, in Java and Node.
+JIT_WARM_UP = 0.2
 
 
 def rows_of(interface, options):
@@ -44,18 +47,37 @@ def rows_of(interface, options):
 
 
 def measure_row(lab, row, delay, options):
-    """Returns the seconds and the fsyncs. The first try only opens connections and starts servers."""
+    """Returns the seconds and the fsyncs, or None after a failure."""
     try:
-        lab.measure(row, delay.value)
+        # This try only opens connections and starts servers.
+        if not row.starts_clients:
+            lab.measure(row, delay)
         results, began = [], time.monotonic()
-        while len(results) < options.tries and (len(results) < 2 or row.varies or time.monotonic() < began + ROW_TIME):
-            results.append(lab.measure(row, delay.value))
+        while len(results) < options.tries and (len(results) < 2 or row.starts_clients or time.monotonic() < began + ROW_TIME):
+            results.append(lab.measure(row, delay))
     except Failure as failure:
-        raise Failure(f"{lab.interface}, {row.name}: {failure}") from None
+        return log_progress(f"FAILED: {lab.interface}, {row.name}: {failure}")
     seconds, fsyncs = zip(*results)
     if options.verbose:
         log_progress(f"{lab.interface}, {row.name}: {' '.join(f'{it * 1e3:.1f}' for it in seconds)} ms, {fsyncs} fsyncs")
-    return (statistics.median if row.varies else min)(seconds), min(fsyncs)
+    # The trips of a new client depend on the node that answers first, so its best try is not typical.
+    return (statistics.median if row.starts_clients else min)(seconds), min(fsyncs)
+
+
+def warm_up(lab, rows):
+    """Without this, the tries with the delay would run colder code than those without, and the difference would count as trips."""
+    for row in rows:
+        began = time.monotonic()
+        # A failure is reported when the row is measured.
+        with contextlib.suppress(Failure):
+            while time.monotonic() < began + JIT_WARM_UP:
+                lab.measure(row, 0)
+
+
+def staggered(rows, interface):
+    """Each interface begins with another row, so that the rows that need much CPU time do not run together. The last row stays last."""
+    first = len(rows) * INTERFACES.index(interface) // len(INTERFACES)
+    return rows[first:-1] + rows[:first] + rows[-1:]
 
 
 def measure_interface(interface, rows, options, barrier, alone):
@@ -66,16 +88,28 @@ def measure_interface(interface, rows, options, barrier, alone):
         delay = latency.enter(sync_log)
         cluster = (SecureCluster if rows[0].is_secure else Cluster)(directory, options.binary)
         lab = Lab(stack, cluster, interface, options.drivers.get(interface), sync_log)
+
+        def measure(some, round_trip):
+            delay.value = round_trip / 2e3
+            return {row.name: measure_row(lab, row, delay.value, options) for row in some}
+
+        starting, others = [row for row in rows if row.starts_clients], [row for row in rows if not row.starts_clients]
+        if interface in ("Java", "Node") and not options.brief:
+            warm_up(lab, others)
         barrier.wait()
-        delay.value = options.round_trip / 2e3
-        delayed = [measure_row(lab, row, delay, options) for row in rows]
-        log_progress(f"{interface} has made {len(rows)} calls with the delay")
-        barrier.wait()
-        delay.value = 0
         with alone:
-            direct = [measure_row(lab, row, delay, options)[0] for row in rows]
-    trips = lambda slow, fast: (slow - fast) * 1e3 / options.round_trip
-    return {row.name: tables.Result(trips(slow, fast), fsyncs, fast) for row, (slow, fsyncs), fast in zip(rows, delayed, direct)}
+            delayed, direct = measure(starting, options.round_trip), measure(starting, 0)
+        barrier.wait()
+        delayed |= measure(staggered(others, interface), options.round_trip)
+        barrier.wait()
+        with alone:
+            direct |= measure(others, 0)
+    log_progress(f"{interface}: {len(rows)} rows are done")
+
+    def result(slow, fast):
+        return tables.Result((slow[0] - fast[0]) * 1e3 / options.round_trip, slow[1], fast[0]) if slow and fast else tables.FAILED
+
+    return {name: result(delayed[name], direct[name]) for name in delayed}
 
 
 def measure_together(plan, options):
@@ -139,6 +173,7 @@ def main():
     print(tables.describe(groups, comparisons, is_complete=True))
     if options.summary:
         options.summary.write_text(tables.describe(groups, comparisons, is_complete=False))
+    expect(all(tables.FAILED not in its.values() for its in results.values()), "a call has failed; its error is above the tables")
 
 
 if __name__ == "__main__":

@@ -1,6 +1,7 @@
 """The results as Markdown tables. A figure that misses its target is bold."""
 
 import dataclasses
+import math
 
 from report import digits, markdown
 
@@ -17,6 +18,9 @@ class Result:
     def misses(self, row):
         """Whether the trips miss their target, and whether the fsyncs do. Trips far below the floor prove nothing, so they miss it too."""
         return not NOISE * row.floor <= round(self.trips, 1) <= row.target, row.fsyncs is not None and self.fsyncs > row.fsyncs
+
+
+FAILED = Result(math.inf, 0, math.inf)
 
 
 @dataclasses.dataclass
@@ -40,6 +44,8 @@ def counts(trips, fsyncs):
 def cell(row, result, with_time):
     if result is None:
         return ""
+    if result == FAILED:
+        return marked("failed", True)
     many_trips, many_fsyncs = result.misses(row)
     text = counts(marked(f"{result.trips:.1f}", many_trips), None if row.fsyncs is None else marked(str(result.fsyncs), many_fsyncs))
     return f"{text}, {digits(result.seconds * 1e3, 2)} ms" if with_time else text

@@ -67,7 +67,7 @@ def output_of_script(options, script, *arguments):
     environment = os.environ | {"LEASEHOLD_BINARY": str(options.binary), "TMPDIR": str(options.data_dir)}
     done = subprocess.run(command, env=environment, stdout=subprocess.PIPE, text=True)
     if done.returncode:
-        raise Failure(f"benchmarks/{script} ended with {done.returncode}")
+        raise Failure(f"benchmarks/{script} ended with {done.returncode}:\n{done.stdout}")
     return done.stdout.strip()
 
 
@@ -88,7 +88,9 @@ def measure(options, part, results):
                 options, "comparison/clients.py", *shared, *([] if brief else ["--rounds", options.rounds, "--seconds", options.seconds / 2])
             )
         case "calls":
-            (results / "all-calls.md").write_text(output_of_script(options, "calls/run.py", *shared, "--summary", results / "summary.md"))
+            (results / "all-calls.md").write_text(
+                output_of_script(options, "calls/run.py", *shared, "--tries", options.rounds, "--summary", results / "summary.md")
+            )
             return (results / "summary.md").read_text()
         case "failover":
             return failover.measure(start, with_leader, options.faults)
