@@ -5,6 +5,8 @@ use std::sync::LazyLock;
 use leasehold_api::DESCRIPTORS;
 use prost_reflect::{DescriptorPool, MethodDescriptor};
 
+use super::json::Schema;
+
 /// The path of each method, and an example request for error messages. No example has a real
 /// request id, because all clients that copied it would hold the same lease.
 const EXAMPLES: &[(&str, &str)] = &[
@@ -63,8 +65,8 @@ pub(super) struct Method {
     pub(super) path: &'static str,
     pub(super) example: &'static str,
     pub(super) calls: CallKind,
-    /// `None` for reflection.
-    pub(super) descriptor: Option<MethodDescriptor>,
+    /// The schemas of the request and of the response. `None` for reflection.
+    pub(super) schemas: Option<[Schema; 2]>,
 }
 
 impl Method {
@@ -98,7 +100,8 @@ pub(super) fn all() -> &'static [Method] {
                 Some(true) => CallKind::Watch,
                 None => CallKind::Reflection,
             };
-            Method { path, example, calls, descriptor }
+            let schemas = descriptor.map(|it| [it.input(), it.output()].map(|it| Schema::new(&it)));
+            Method { path, example, calls, schemas }
         };
         EXAMPLES.iter().map(method).collect()
     });

@@ -212,16 +212,16 @@ impl Connect {
 
     /// Converts the message of a request to protobuf.
     async fn decode(&self, call: Call, info: &CallInfo, body: Bytes) -> Result<Bytes, Problem> {
-        match call.method.descriptor.as_ref().filter(|_| call.is_json) {
-            Some(method) => self.converter.parse(info, method.input(), body).await,
+        match call.method.schemas.as_ref().filter(|_| call.is_json) {
+            Some([request, _]) => self.converter.parse(info, request, body).await,
             None => Ok(body),
         }
     }
 
     /// Converts the protobuf message of a response to the format of the request.
     async fn encode(&self, call: Call, info: &CallInfo, message: Bytes) -> Result<Bytes, Status> {
-        match call.method.descriptor.as_ref().filter(|_| call.is_json) {
-            Some(method) => self.converter.print(info, method.output(), message).await,
+        match call.method.schemas.as_ref().filter(|_| call.is_json) {
+            Some([_, response]) => self.converter.print(info, response, message).await,
             None => Ok(message),
         }
     }
