@@ -102,6 +102,17 @@ impl Inspector {
         if servers.iter().any(Server::may_have_stalled) {
             self.test_members(&mut servers, true).await;
         }
+        self.finish_clocks(servers).await
+    }
+
+    /// Reads the clocks again, and returns the last [`health`](Self::health) with more precise clock
+    /// rates. The other measurements are not repeated.
+    pub async fn compare_clocks(&self) -> Health {
+        let servers = self.known.lock().clone();
+        self.finish_clocks(servers).await
+    }
+
+    async fn finish_clocks(&self, mut servers: Vec<Server>) -> Health {
         join_all(servers.iter_mut().map(|server| self.read_clock(server))).await;
         self.known.lock().clone_from(&servers);
         self.summarise(&servers)

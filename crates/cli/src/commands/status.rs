@@ -38,7 +38,7 @@ pub(crate) async fn run(common: &Common, _args: &StatusArgs) -> Result<Exit, Fai
 }
 
 /// Prints the health report with `view`, and converts the verdict to the exit code.
-pub(super) fn conclude(health: &Health, view: fn(&Health) -> String) -> Result<Exit, Failure> {
+pub(super) fn conclude(health: &Health, view: impl Fn(&Health) -> String) -> Result<Exit, Failure> {
     health.denial.clone().map_or(Ok(()), Err)?;
     print_line(&view(health))?;
     match health.findings.first() {

@@ -265,6 +265,22 @@ async fn a_second_check_measures_a_clock_more_precisely_unless_the_server_has_re
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_later_comparison_of_the_clocks_adds_its_findings_and_commits_nothing() {
+    let mut servers = healthy();
+    (servers[1].drift_ppm, servers[1].latency_ms) = (1_500, 2);
+    servers[0].diagnosis.disk_free_bytes = Some(0);
+    let network = Network::new(servers);
+    let inspector = network.inspector(&|_| true);
+    assert_eq!(findings(&inspector).await, "Degraded DISK_LOW");
+    let applied_index = || network.servers.lock()[0].node().applied_index;
+    let before = applied_index();
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    let Health { verdict, findings, .. } = inspector.compare_clocks().await;
+    assert_eq!(Vec::from_iter(findings.iter().map(|it| it.reason)), ["CLOCK_RATE", "DISK_LOW"]);
+    assert_eq!((verdict, applied_index()), ("down", before));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_remedy_fits_the_cause_of_its_finding() {
     let configured = |other, refusal| {
         let mut servers = healthy();
