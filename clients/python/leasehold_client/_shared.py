@@ -34,7 +34,19 @@ def logging_failure(ended: str, passing: type[BaseException] | None) -> Iterator
 
 
 def statuses(rows: list[_native._Status]) -> list[ResourceStatus]:
-    return [ResourceStatus(resource=name, holder=oldest and from_row(Holder, oldest), holder_count=holders, queue_length=queue) for name, oldest, holders, queue in rows]
+    """Sets the fields directly, because the constructors of frozen dataclasses take twice as long."""
+    result = []
+    for resource, oldest, holder_count, queue_length in rows:
+        holder = None
+        if oldest:
+            holder = object.__new__(Holder)
+            fields = holder.__dict__
+            fields["name"], fields["token"], fields["note"], fields["slot"], fields["revoked"] = oldest
+        status = object.__new__(ResourceStatus)
+        fields = status.__dict__
+        fields["resource"], fields["holder"], fields["holder_count"], fields["queue_length"] = resource, holder, holder_count, queue_length
+        result.append(status)
+    return result
 
 
 def _create_client(holder: str | None, settings: Settings) -> _native.Client:
