@@ -7,6 +7,7 @@ use leasehold_api::pb::admin::v1 as pb;
 use leasehold_api::pb::lease::v1::StatusRequest;
 use leasehold_api::pb::lease::v1::cluster_service_client::ClusterServiceClient;
 use leasehold_api::{duration_from_response, duration_from_std, std_from_duration};
+use leasehold_client::Client;
 use leasehold_client::Error as RequestError;
 use leasehold_client::internal::{call_cluster, unreadable};
 use leasehold_net::Channel;
@@ -75,34 +76,22 @@ impl Admin {
         reason: &str,
     ) -> Result<Option<Duration>, Error> {
         // Read first, because a retry cannot tell whether an earlier attempt has ended the lease.
-        let request = revoke_request(resource, token, reason);
-        self.send_revoke(&request).await?.ok_or(Refusal::NotHolder { token })?;
-        self.send_revoke(&pb::RevokeRequest { validate_only: false, ..request }).await
+        let (client, request) = (self.client()?, revoke_request(resource, token, reason));
+        send_revoke(&client, &request).await?.ok_or(Refusal::NotHolder { token })?;
+        send_revoke(&client, &pb::RevokeRequest { validate_only: false, ..request }).await
     }
 
     /// Waits until no lease has this token. Needs the `force` permission, and no other. Fails if
     /// the cluster does not respond within the timeout.
     pub async fn await_end(&self, resource: &str, token: FencingToken) -> Result<(), Error> {
+        let client = self.client()?;
         let (request, mut pause) =
             (revoke_request(resource, token, "waiting"), REVOCATION_POLL_MAX / 64);
-        while self.send_revoke(&request).await?.is_some() {
+        while send_revoke(&client, &request).await?.is_some() {
             self.config.runtime.sleep(pause).await;
             pause = (pause + pause / 2).min(REVOCATION_POLL_MAX);
         }
         Ok(())
-    }
-
-    /// Returns the time that the lease has left, or `None` if it has ended. Attempts may run
-    /// concurrently, because the call is idempotent.
-    async fn send_revoke(&self, request: &pb::RevokeRequest) -> Result<Option<Duration>, Error> {
-        let attempt = |channel| async move {
-            match AdminService::new(channel).revoke(request.clone()).await.map_err(Into::into) {
-                Err(RequestError::Refused(Refusal::NotHolder { .. })) => Ok(None),
-                answer => Ok(Some(answer?.into_inner().ends_in.unwrap_or_default())),
-            }
-        };
-        let ends_in = call_cluster(&self.client()?, attempt).await?;
-        Ok(ends_in.map(|it| std_from_duration("ends_in", &it)).transpose().map_err(unreadable)?)
     }
 
     /// Ends the lease of another client. `reason` goes to the node's log. With `work_stopped` the
@@ -184,6 +173,22 @@ impl Admin {
         };
         call_cluster(&self.client()?, attempt).await?
     }
+}
+
+/// Returns the time that the lease has left, or `None` if it has ended. Attempts may run
+/// concurrently, because the call is idempotent.
+async fn send_revoke(
+    client: &Client,
+    request: &pb::RevokeRequest,
+) -> Result<Option<Duration>, Error> {
+    let attempt = |channel| async move {
+        match AdminService::new(channel).revoke(request.clone()).await.map_err(Into::into) {
+            Err(RequestError::Refused(Refusal::NotHolder { .. })) => Ok(None),
+            answer => Ok(Some(answer?.into_inner().ends_in.unwrap_or_default())),
+        }
+    };
+    let ends_in = call_cluster(client, attempt).await?;
+    Ok(ends_in.map(|it| std_from_duration("ends_in", &it)).transpose().map_err(unreadable)?)
 }
 
 /// A request that only reads the lease.
