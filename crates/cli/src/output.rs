@@ -29,22 +29,47 @@ pub(crate) trait Show: Serialize {
     fn text(&self) -> String;
 }
 
+impl<T: Show> Show for &T {
+    fn text(&self) -> String {
+        T::text(self)
+    }
+}
+
 impl Format {
     pub(crate) fn show(self, shown: &impl Show) -> Result<(), Failure> {
-        let text = match self {
-            Self::Text | Self::Csv => shown.text(),
-            Self::Json => serde_json::to_string(shown).map_err(Failure::from_error)?,
-        };
-        if text.is_empty() { Ok(()) } else { print_line(&text) }
+        self.show_lines([shown])
+    }
+
+    /// Prints the results with a single write.
+    pub(crate) fn show_lines(
+        self,
+        shown: impl IntoIterator<Item = impl Show>,
+    ) -> Result<(), Failure> {
+        let mut lines = Vec::new();
+        for one in shown {
+            let start = lines.len();
+            match self {
+                Self::Text | Self::Csv => lines.extend_from_slice(one.text().as_bytes()),
+                Self::Json => {
+                    serde_json::to_writer(&mut lines, &one).map_err(Failure::from_error)?
+                }
+            }
+            lines.extend((lines.len() > start).then_some(b'\n'));
+        }
+        print_bytes(&lines)
     }
 
     /// Prints results whose text is tab-separated. On a terminal they form a table under `header`.
     /// A pipe gets only the lines, because scripts read them.
-    pub(crate) fn show_table(self, header: &str, shown: &[impl Show]) -> Result<(), Failure> {
+    pub(crate) fn show_table(
+        self,
+        header: &str,
+        shown: impl IntoIterator<Item = impl Show>,
+    ) -> Result<(), Failure> {
         if self != Self::Text || !io::stdout().is_terminal() {
-            return shown.iter().try_for_each(|one| self.show(one));
+            return self.show_lines(shown);
         }
-        let texts: Vec<_> = shown.iter().map(Show::text).collect();
+        let texts: Vec<_> = shown.into_iter().map(|one| one.text()).collect();
         let rows = Vec::from_iter(texts.iter().flat_map(|text| text.lines()).map(quote_cells));
         let lines = || rows.iter().map(String::as_str);
         let columns = lines().map(|line| line.split('\t').count()).max().unwrap_or(usize::MAX);

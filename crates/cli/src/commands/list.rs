@@ -2,7 +2,9 @@
 
 use std::sync::atomic::Ordering;
 
+use futures_util::FutureExt;
 use leasehold_client::internal::page_of_resources;
+use tokio::task::spawn_blocking;
 
 use super::get::{HEADER, OwnedClaim, Resource};
 use crate::common::Common;
@@ -35,20 +37,28 @@ pub(crate) async fn run(common: &Common, args: &ListArgs) -> Result<Exit, Failur
     let principal = args.principal.as_ref().map_or("", |it| it.as_str());
     let (client, output) = (common.client()?, common.output);
     let (mut page_token, mut has_printed) = (String::new(), false);
+    let mut page = page_of_resources(&client, &args.prefix, principal, &mut page_token).await?;
+    common.is_under_way.store(true, Ordering::Relaxed);
     loop {
-        let page = page_of_resources(&client, &args.prefix, principal, &mut page_token).await?;
-        common.is_under_way.store(true, Ordering::Relaxed);
-        let (all, is_last) = (page.resources.iter(), page_token.is_empty());
+        let (is_last, lists_claims) = (page_token.is_empty(), args.principal.is_some());
         // A terminal gets a table for each page, and a lone header only if the list is empty.
-        if !page.resources.is_empty() || is_last && !has_printed {
-            match args.principal {
-                Some(_) => output.show_table(HEADER, &Vec::from_iter(all.map(OwnedClaim::from)))?,
-                None => output.show_table(HEADER, &Vec::from_iter(all.map(Resource::from)))?,
+        let is_shown = !page.resources.is_empty() || is_last && !has_printed;
+        has_printed |= is_shown;
+        // Another thread prints the page, so that this one can read the next page meanwhile.
+        let printing = spawn_blocking(move || {
+            let all = page.resources.iter();
+            match (is_shown, lists_claims) {
+                (false, _) => Ok(()),
+                (_, true) => output.show_table(HEADER, all.map(OwnedClaim::from)),
+                (_, false) => output.show_table(HEADER, all.map(Resource::from)),
             }
-            has_printed = true;
-        }
+        });
+        let printed = async { printing.await.map_err(Failure::from_error)? };
         if is_last {
-            return Ok(Exit::Done);
+            return printed.await.map(|()| Exit::Done);
         }
+        // A failed read is reported only after the page before it is printed.
+        let next = page_of_resources(&client, &args.prefix, principal, &mut page_token).map(Ok);
+        page = tokio::try_join!(printed, next)?.1?;
     }
 }

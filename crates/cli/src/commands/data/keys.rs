@@ -11,7 +11,7 @@ use serde::Serialize;
 use crate::common::Common;
 use crate::exit::{Exit, Failure, NOT_ALLOWED, OTHER, with_advice};
 use crate::lock::environment::OuterLease;
-use crate::output::{Format, Show, print_bytes, print_line};
+use crate::output::{Format, Show, print_bytes};
 use crate::token::parse_token;
 
 #[derive(Debug, clap::Args)]
@@ -254,12 +254,7 @@ impl Store<'_> {
             let page = page_of_entries(&client, resource, prefix, token, &mut page_token).await;
             let page = page.map_err(|error| read_failure(error, token))?;
             self.common.is_under_way.store(true, Ordering::Relaxed);
-            for entry in page {
-                match self.common.output {
-                    Format::Text | Format::Csv => print_line(&entry.key)?,
-                    Format::Json => Format::Json.show(&EntryOutput::from(entry))?,
-                }
-            }
+            self.common.output.show_lines(page.into_iter().map(EntryOutput::from))?;
             if page_token.is_empty() {
                 return Ok(Exit::Done);
             }
