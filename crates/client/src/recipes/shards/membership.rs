@@ -54,10 +54,7 @@ impl Membership<'_> {
     /// shards to a worker that cannot learn its share, or cannot announce its capacity.
     async fn serve(&self) -> Result<(), Error> {
         // Check before joining, so that a misconfigured worker does not disturb the group.
-        let Options { slot, prefix, .. } = self.options;
-        let (listing, shards) =
-            try_join(slot.client.list(prefix), slot.client.get(&slot.target)).await?;
-        self.check_count(&listing, &shards, None)?;
+        self.check_count(None).await?;
         let note = *self.notes.borrow();
         let WorkerLease(lease) = &WorkerLease(self.acquire(note).await?);
         let error = tokio::select! {
@@ -105,14 +102,17 @@ impl Membership<'_> {
         lease.await
     }
 
-    /// Fails if an older worker or the holder of a shard uses a different shard count.
-    fn check_count(
-        &self,
-        listing: &Listing,
-        shards: &ResourceStatus,
-        own: Option<FencingToken>,
-    ) -> Result<(), Error> {
-        let Options { slot, note: WorkerNote { count, .. }, .. } = self.options;
+    /// Lists the workers. Fails if an older worker or the holder of a shard uses a different shard
+    /// count.
+    async fn check_count(&self, own: Option<FencingToken>) -> Result<Listing, Error> {
+        let Options { slot, prefix, note: WorkerNote { count, .. }, .. } = self.options;
+        let (listing, (mut shards, revision)) =
+            try_join(slot.client.list(prefix), slot.client.get_with_revision(&slot.target)).await?;
+        // The shards must not be older than the listing, because a worker can get a shard, leave
+        // its group, and still hold the shard.
+        if own.is_some() && revision < listing.revision {
+            shards = slot.client.get(&slot.target).await?;
+        }
         let older = listing.resources.iter().filter_map(|status| {
             let member = member(status).filter(|it| own.is_none_or(|own| it.token < own))?;
             Some((&status.lease.as_ref()?.holder, member.note.count))
@@ -130,16 +130,13 @@ impl Membership<'_> {
             );
             return Err(BadField::new("count", count.to_string(), allowed).into());
         }
-        Ok(())
+        Ok(listing)
     }
 
     /// Lists and watches the group. While only the watch fails, the worker polls.
     async fn track_group(&self, lease: &LeaseGuard) -> Result<!, Error> {
         let options = self.options;
-        let mut listing = options.client().list(&options.prefix).await?;
-        // Read the shards after the workers, because a worker can leave and still hold its shards.
-        let shards = options.client().get(&options.slot.target).await?;
-        self.check_count(&listing, &shards, Some(lease.token()))?;
+        let mut listing = self.check_count(Some(lease.token())).await?;
         options.has_joined.store(true, Ordering::Relaxed);
         loop {
             let ranked = |it: &ResourceStatus| Some((Rank::of(it.resource.as_str()), member(it)?));
