@@ -65,7 +65,7 @@ class Program(Process):
         """Returns the pairs per second."""
         print(seconds, self.name, *LOADS[load], file=self.stdin, flush=True)
         answer = self.stdout.readline().split() if select.select([self.stdout], [], [], TIMEOUT)[0] else []
-        expect(len(answer) == 2 and int(answer[0]), f"{self.title} has failed with {load}:{self.last_lines()}")
+        expect(len(answer) == 2, f"{self.title} has failed with {load}:{self.last_lines()}")
         return int(answer[0]) / float(answer[1])
 
 
@@ -92,7 +92,8 @@ def measure(options, running):
         log_progress(f"round {number + 1} of {options.rounds}")
         for load in LOADS:
             for program in running:
-                rates[program.title, load].append(program.turn(options.seconds, load))
+                rates[program.title, load].append(rate := program.turn(options.seconds, load))
+                expect(rate, f"{program.title} has started no pair within {options.seconds:g} s; use more --seconds")
     return rates
 
 
