@@ -34,6 +34,7 @@ final class Batcher {
   /** While this many requests are open at an endpoint, a worker lingers for further attempts. */
   private static final int BUSY_REQUESTS = 2;
 
+  /** Lingering saves a third of the CPU time of 64 threads, in the client and in the node. */
   private static final long LINGER = Clock.MILLISECOND / 2;
 
   /** An attempt that is not sent yet. {@code limit} is the server's timeout. */
@@ -147,12 +148,15 @@ final class Batcher {
       LockSupport.parkNanos(LINGER);
     }
     List<Item> items = List.of();
+    Item lonePoll = null;
     openRequests.incrementAndGet();
     try {
       items = take(endpoint);
       if (items.size() > 1) {
         sendBatch(endpoint, items);
-      } else if (items.size() == 1 && !items.get(0).isPoll) {
+      } else if (items.size() == 1 && items.get(0).isPoll) {
+        lonePoll = items.get(0); // It can last long, so it must not count as an open call.
+      } else if (items.size() == 1) {
         transport.perform(items.get(0).attempt, items.get(0).request, items.get(0).limit, null);
       }
     } catch (RuntimeException | Error e) {
@@ -161,8 +165,8 @@ final class Batcher {
       openRequests.decrementAndGet();
       answered.complete(null);
     }
-    if (items.size() == 1 && items.get(0).isPoll) {
-      transport.poll(items.get(0).attempt, items.get(0).request, items.get(0).limit, true);
+    if (lonePoll != null) {
+      transport.poll(lonePoll.attempt, lonePoll.request, lonePoll.limit, true);
     }
   }
 
