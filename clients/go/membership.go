@@ -8,7 +8,6 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"math"
 	"strings"
 	"time"
 )
@@ -32,10 +31,7 @@ func (w *shardWorker) keepMembership(ctx context.Context) {
 // cannot learn its share, or cannot announce its capacity.
 func (w *shardWorker) serve(ctx context.Context) error {
 	// Check before joining, so that a misconfigured worker does not disturb the group.
-	shards := make(chan error, 1)
-	go func() { shards <- w.checkShards(ctx) }()
-	listing, err := w.client.list(ctx, w.prefix, nil)
-	if err = cmp.Or(err, w.checkWorkers(listing.resources, math.MaxUint64), <-shards); err != nil {
+	if _, err := w.checkCount(ctx, nil); err != nil {
 		return err
 	}
 	note := w.note.Load().(workerNote)
@@ -71,36 +67,42 @@ func (w *shardWorker) join(ctx context.Context, note workerNote) (*Lease, error)
 		Options{TTL: w.options.TTL, Notice: w.options.Notice, Wait: Forever, Note: note.String(), worker: w.name, isMembership: true})
 }
 
-// checkWorkers fails if a worker with a smaller token uses a different shard count.
-func (w *shardWorker) checkWorkers(workers []ResourceStatus, token uint64) error {
-	for _, state := range workers {
-		if state.Holder == nil || state.Holder.Token >= token {
+// checkCount lists the workers. It fails if an older worker, or the holder of a shard, uses a different shard count. own
+// is nil before the join.
+func (w *shardWorker) checkCount(ctx context.Context, own *Lease) (listing, error) {
+	mismatch := func(worker string, count int) error {
+		return badField("the number of shards", w.count, fmt.Sprintf("%d, because the worker %q of %s uses that shard count; "+
+			"to change it, stop all workers, and move the data to a group with a new name", count, worker, quoteName(w.group)))
+	}
+	var workers listing
+	listed := make(chan error, 1)
+	go func() {
+		var err error
+		workers, err = w.client.list(ctx, w.prefix, nil)
+		listed <- err
+	}()
+	shards, err := w.client.get(ctx, w.group, w.client.config.Timeout, nil)
+	// The shards must not be older than the listing, because a worker can get a shard, leave its group, and still hold it.
+	if err = cmp.Or(<-listed, err); err == nil && own != nil && shards.response.Revision < workers.revision {
+		shards, err = w.client.get(ctx, w.group, w.client.config.Timeout, nil)
+	}
+	if err != nil {
+		return listing{}, err
+	}
+	for _, state := range workers.resources {
+		if state.Holder == nil || own != nil && state.Holder.Token >= own.token {
 			continue
 		}
 		if other := parseWorkerNote(state.Holder.Note); other.count != 0 && other.count != w.count {
-			return w.countMismatch(strings.TrimPrefix(state.Resource, w.prefix), other.count)
+			return listing{}, mismatch(strings.TrimPrefix(state.Resource, w.prefix), other.count)
 		}
 	}
-	return nil
-}
-
-// checkShards fails if the holder of a shard uses a different shard count.
-func (w *shardWorker) checkShards(ctx context.Context) error {
-	read, err := w.client.get(ctx, w.group, w.client.config.Timeout, nil)
-	if err != nil {
-		return err
-	}
-	for _, lease := range read.response.State.leases() {
+	for _, lease := range shards.response.State.leases() {
 		if lease.Slots != 0 && lease.Slots != w.count {
-			return w.countMismatch(lease.Holder, lease.Slots)
+			return listing{}, mismatch(lease.Holder, lease.Slots)
 		}
 	}
-	return nil
-}
-
-func (w *shardWorker) countMismatch(worker string, count int) error {
-	return badField("the number of shards", w.count, fmt.Sprintf("%d, because the worker %q of %s uses that shard count; "+
-		"to change it, stop all workers, and move the data to a group with a new name", count, worker, quoteName(w.group)))
+	return workers, nil
 }
 
 // announce keeps the note of the worker's lease up to date.
@@ -125,12 +127,12 @@ func (w *shardWorker) announce(ctx context.Context, lease *Lease, announced work
 func (w *shardWorker) followWorkers(ctx context.Context, lease *Lease) error {
 	var watched *node // nil until the count has been checked
 	for ctx.Err() == nil {
-		listing, err := w.client.list(ctx, w.prefix, watched)
-		if err == nil && watched == nil {
-			// Read the shards after the workers, because a worker can leave and still hold its shards.
-			if err = w.checkWorkers(listing.resources, lease.token); err == nil {
-				err = w.checkShards(ctx)
-			}
+		var listing listing
+		var err error
+		if watched == nil {
+			listing, err = w.checkCount(ctx, lease)
+		} else {
+			listing, err = w.client.list(ctx, w.prefix, watched)
 		}
 		if err != nil {
 			return err

@@ -238,7 +238,7 @@ BUGS = [
     Bug("no-damping", SHARDS, 36, "before four ttls", "roster.go", " && !r.dampedUntil[other].After(now)", ""),
     Bug("ignores-capacity", SHARDS, 45, "to take over", "roster.go", "[]int{n.atMost, n.capacity}", "[]int{n.atMost}"),
     Bug("hides-full-quota", SHARDS, 46, "the lower capacity", "shards.go", "w.send(shardEvent{kind: claimRefused})", ""),
-    Bug("checks-count-once", SHARDS, 38, "another count", "membership.go", "err == nil && watched == nil", "false"),
+    Bug("checks-count-once", SHARDS, 38, "another count", "membership.go", "if watched == nil {", "if false {"),
     Bug(
         "stop-is-loss",
         SHARDS,
