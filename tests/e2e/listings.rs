@@ -51,17 +51,24 @@ async fn data_list_prints_each_page_before_it_reads_the_next_and_fails_if_it_is_
 }
 
 #[tokio::test]
-async fn list_prints_each_page_before_it_reads_the_next_and_fails_if_it_is_incomplete() {
+async fn list_reads_at_most_one_page_ahead_of_its_output_and_fails_if_it_is_incomplete() {
+    // With their long notes, these leases fill more than two pages of 3 MiB.
+    const LEASES: usize = 4_000;
     let mut cluster = stable_cluster(1).await;
     let hour = std::time::Duration::from_secs(3_600);
-    for numbers in Vec::from_iter(0..1_100).chunks(50) {
-        let acquire = |number: &usize| cluster.acquire(wire::acquire(&key(*number), "a", hour));
+    for numbers in Vec::from_iter(0..LEASES).chunks(50) {
+        let acquire = |number: &usize| {
+            let mut request = wire::acquire(&key(*number), &"h".repeat(250), hour);
+            request.note = "n".repeat(1_024);
+            cluster.acquire(request)
+        };
         futures_util::future::try_join_all(numbers.iter().map(acquire)).await.unwrap();
     }
     let listed = text(&cluster.cli(&["list"]).await);
     let names = listed.lines().map(|line| line.split('\t').next().unwrap());
-    assert_eq!(Vec::from_iter(names), Vec::from_iter((0..1_100).map(key)));
-    assert_eq!(lines_until_failure(&mut cluster, "list --timeout 3s", |it| it.kill(0)), 1_000);
+    assert_eq!(Vec::from_iter(names), Vec::from_iter((0..LEASES).map(key)));
+    let lines = lines_until_failure(&mut cluster, "list --timeout 3s", |it| it.kill(0));
+    assert!((LEASES / 3..LEASES).contains(&lines), "{lines}");
 }
 
 #[tokio::test]
