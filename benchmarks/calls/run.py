@@ -105,11 +105,14 @@ def measure_interface(interface, rows, options, barrier, alone):
         with alone:
             direct |= measure(others, 0)
     log_progress(f"{interface}: {len(rows)} rows are done")
+    return {name: result_of(delayed[name], direct[name], options) for name in delayed}
 
-    def result(slow, fast):
-        return tables.Result((slow[0] - fast[0]) * 1e3 / options.round_trip, slow[1], fast[0]) if slow and fast else tables.FAILED
 
-    return {name: result(delayed[name], direct[name]) for name in delayed}
+def result_of(delayed, direct, options):
+    if not (delayed and direct):
+        return tables.FAILED
+    # Periodic fsyncs fall into long tries, and concurrent calls share fewer fsyncs in short ones. So the smaller count is the call's own.
+    return tables.Result((delayed[0] - direct[0]) * 1e3 / options.round_trip, min(delayed[1], direct[1]), direct[0])
 
 
 def measure_together(plan, options):
