@@ -23,6 +23,7 @@ struct Disk {
     /// Changes since the last fsync, in order. Each one may survive a power cut or not.
     unsynced: Vec<UnsyncedChange>,
     syncs: u64,
+    resizes: u64,
     /// The number of the fsync that fails. Everything after it fails too.
     fails_at: Option<u64>,
     is_dead: bool,
@@ -66,6 +67,11 @@ impl Backend {
     /// The number of fsyncs so far.
     pub(super) fn syncs(&self) -> u64 {
         self.0.0.lock().syncs
+    }
+
+    /// How often the length of the file was set.
+    pub(super) fn resizes(&self) -> u64 {
+        self.0.0.lock().resizes
     }
 
     /// Makes the disk fail from the fsync with this number on. The first fsync has number 1.
@@ -146,6 +152,7 @@ impl StorageBackend for Backend {
     }
 
     fn set_len(&self, len: u64) -> Result<(), BackendError> {
+        self.0.0.lock().resizes += 1;
         Ok(self.0.0.lock().change(UnsyncedChange::SetLen(position(len)))?)
     }
 

@@ -1,6 +1,7 @@
 //! Tests of values that the "embedded" engine keeps in pieces.
 
 use super::*;
+use crate::engine::redb::storage::{Phases, checkpoint};
 
 #[test]
 fn small_updates_in_or_next_to_large_values_have_low_write_amplification() {
@@ -17,8 +18,22 @@ fn small_updates_in_or_next_to_large_values_have_low_write_amplification() {
     for change in changes {
         let before = backend.traffic();
         apply(&mut store, write("r", 1, 0, keys.each_ref().map(change))).expect("accepted");
+        let txn = store.database.read().begin_write().expect("begins");
+        checkpoint(txn, Phases::One).expect("writes the changed pages");
         assert!(backend.traffic() - before < 100_000, "{} bytes", backend.traffic() - before);
     }
+}
+
+#[test]
+fn an_append_to_a_long_value_writes_a_few_pages_on_average() {
+    let (backend, mut store) = new_store();
+    apply(&mut store, write("r", 1, 0, [put("k", &"x".repeat(900_000))])).expect("accepted");
+    let (before, line) = (backend.traffic(), "y".repeat(100));
+    for _ in 0..1_000 {
+        apply(&mut store, write("r", 1, 0, [append("k", &line)])).expect("accepted");
+    }
+    let bytes = (backend.traffic() - before) / 1_000;
+    assert!(bytes < 8 << 10, "{bytes} bytes for each append");
 }
 
 #[test]

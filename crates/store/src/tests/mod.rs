@@ -119,6 +119,15 @@ pub(crate) fn write<const N: usize>(
     Request::Write(write, Confirmation::Unneeded)
 }
 
+/// A write without a sequence that puts this many keys.
+fn write_keys(resource: &str, presented: u64, keys: usize, value_bytes: usize) -> Request {
+    let (mut request, value) = (write(resource, presented, 0, []), "x".repeat(value_bytes));
+    if let Request::Write(write, _) = &mut request {
+        write.mutations = (0..keys).map(|key| put(&key.to_string(), &value)).collect();
+    }
+    request
+}
+
 fn raise(resource: &str, presented: u64) -> Request {
     let (resource, confirmation) = (resource.into(), Confirmation::Unneeded);
     Request::Raise { resource, token: token(presented), cluster_id: None, confirmation }

@@ -9,7 +9,10 @@ use crate::rules::LowerFloor;
 fn mutation() -> impl Strategy<Value = CheckedMutation> {
     let key = prop::sample::select(vec!["a", "b", "c"]);
     let expected = prop_oneof![3 => Just(None), 1 => (0..6_u64).prop_map(Some)];
-    (key, expected, 0..3, "[xyz]{0,3}").prop_map(|(key, expected_version, kind, value)| {
+    // The long values have several pieces in both engines, and the longest bypass the log.
+    let repeats = prop_oneof![12 => Just(1), 6 => 300..1_500_usize, 1 => Just(50_000)];
+    let value = ("[xyz]{0,3}", repeats).prop_map(|(text, repeats)| text.repeat(repeats));
+    (key, expected, 0..3, value).prop_map(|(key, expected_version, kind, value)| {
         let mutation = match kind {
             0 => put(key, &value),
             1 => append(key, &value),

@@ -6,7 +6,7 @@ use super::*;
 use crate::engine::redb::database_file::DatabaseFile;
 
 /// Groups of requests with growing and shrinking data, stale writes and retries. They fill the
-/// write-ahead log more than once.
+/// write-ahead log more than once, and some are too large for it.
 fn script() -> Vec<Vec<Request>> {
     let long = "x".repeat(50_000);
     let mut groups = vec![
@@ -23,6 +23,9 @@ fn script() -> Vec<Vec<Request>> {
             write("r", token, 1, [put("k", "repeated")]),
             write("r", token - 1, 9, [put("k", "late")]),
         ]);
+    }
+    for (token, keys, bytes) in [(20, 9, 10), (21, 1, 200_000), (22, 2, 100_000), (23, 600, 1)] {
+        groups.push(vec![write_keys("r", token, keys, bytes), raise("s", token)]);
     }
     groups.push(vec![write("r", 99, 1, [delete("k"), delete("log")])]);
     groups.extend([vec![prune("r", 100)], vec![write("r", 99, 2, []), write("r", 100, 1, [])]]);

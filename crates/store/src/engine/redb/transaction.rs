@@ -17,9 +17,6 @@ use crate::fault::StorageFault;
 use crate::rules::mutations::ValueStat;
 use crate::rules::{Decision, Metadata, Outcome, Record, Request, RequestResult, skip_revisions};
 
-/// A request with more mutations than this bypasses the write-ahead log and forces a checkpoint.
-const LOGGED_MUTATIONS_MAX: usize = 8;
-
 /// A commit in the write-ahead log: the number of accepted writes, the changed resources, and the
 /// changed values. A value has its version and length unless it is deleted, its token, and its
 /// [`Value::tail`].
@@ -35,7 +32,6 @@ pub(crate) struct Transaction<'txn> {
     /// The smallest total size of values for which no disk space could be reserved. Requests that
     /// need as much or more are refused without another attempt.
     no_room_for: u64,
-    needs_checkpoint: bool,
     /// Whether a prune or a restore has changed a table. These changes bypass the group's buffer.
     has_changed_tables: bool,
     /// Whether a request has deleted values or high-water marks.
@@ -64,7 +60,6 @@ impl<'txn> Transaction<'txn> {
             group,
             reserve,
             no_room_for: u64::MAX,
-            needs_checkpoint: false,
             has_changed_tables: false,
             has_deleted: false,
             is_full: false,
@@ -147,18 +142,21 @@ impl<'txn> Transaction<'txn> {
             outcome = Ok(RequestResult::Restore { discarded });
         }
         self.has_deleted |= request.mutations().iter().any(|it| it.kind == MutationKind::Delete);
-        self.needs_checkpoint |= self.is_full
-            || self.has_changed_tables
-            || request.mutations().len() > LOGGED_MUTATIONS_MAX;
         Ok(outcome)
+    }
+
+    /// Whether the transaction changes more than the marks and values of its requests.
+    pub(super) fn is_store_wide(&self) -> bool {
+        let Group { before, metadata, .. } = &self.group;
+        *metadata != Metadata { resources: metadata.resources, ..before.clone() }
+            || self.has_changed_tables
     }
 
     /// Encodes the changes for the write-ahead log. `None` if they need a checkpoint, as all
     /// store-wide changes do.
     pub(super) fn encode(&self, wal: &mut Wal) -> Result<Option<Vec<u8>>, StorageFault> {
-        let Group { before, metadata, records, values, writes, bytes, .. } = &self.group;
-        let is_local = *metadata == Metadata { resources: metadata.resources, ..before.clone() };
-        if self.needs_checkpoint || !is_local || *bytes > RECORD_BYTES_MAX as u64 {
+        let Group { records, values, writes, bytes, .. } = &self.group;
+        if self.is_full || self.is_store_wide() || *bytes > RECORD_BYTES_MAX as u64 {
             return Ok(None);
         }
         let answers = Vec::from_iter(records.values().map(|record| record.answer.to_bytes()));

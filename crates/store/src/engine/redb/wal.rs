@@ -1,8 +1,8 @@
 //! The write-ahead log: makes a small commit durable with one write and one fsync.
 //!
-//! A durable commit of redb writes a dozen scattered pages, and needs two fsyncs. So a small commit
-//! only appends its rows to this log, and redb keeps its pages in memory. A *checkpoint* is a
-//! durable commit of redb. After it, the log starts again at its first block.
+//! A durable commit of redb writes a dozen scattered pages. So a small commit only appends its rows
+//! to this log, and redb keeps its pages in memory. A *checkpoint* is a durable commit of redb.
+//! After it, the log starts again at its first block.
 //!
 //! The log has a fixed size, and is stored before the database in the same file. So it needs no new
 //! disk space, and a file copy always contains both. Each record begins at a block boundary,
