@@ -18,11 +18,12 @@ use tokio_postgres::tls::NoTls;
 use tokio_postgres::{AsyncMessage, Client, Config, Error, Socket};
 use tracing::{debug, warn};
 
-use super::connection::{Connection, READ_ONLY, Session, Statements, begin, number};
+use super::connection::{Connection, READ_ONLY, Session, begin, number};
 use super::error::{ConnectError, TransactionError};
 use super::identity::Identity;
 use super::servers::{configure, uses_tcp};
 use super::standbys::check_visible;
+use super::statements::Statements;
 use super::tls::Tls;
 use crate::engine::PostgresConfig;
 

@@ -19,6 +19,7 @@ mod restore;
 mod rows;
 mod servers;
 mod standbys;
+mod statements;
 mod tls;
 mod transaction;
 mod url;
