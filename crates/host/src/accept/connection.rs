@@ -99,12 +99,9 @@ struct Input {
     /// that a holder can send a large renewal.
     without_pause: usize,
     last_turn: Instant,
-    /// The total memory cost of all DATA frames received so far.
-    data_bytes: usize,
-    /// The peak memory of unread frames, including frames of finished calls. It stays charged,
-    /// because HTTP/2 does not shrink its buffer. `None` on the peer port, which reads no messages
-    /// from unauthenticated clients.
-    buffered_max: Option<usize>,
+    /// Whether unread frames are charged. False on the peer port, which reads no messages from
+    /// unauthenticated clients.
+    charges_frames: bool,
 }
 
 impl Input {
@@ -122,12 +119,11 @@ impl Input {
         }
         let one_read = FrameCounts { frames: 1, ..FrameCounts::default() };
         let counts = self.frames.as_mut().map_or(one_read, |frames| frames.count(data));
-        self.data_bytes += counts.data_bytes;
-        if let Some(max) = &mut self.buffered_max {
-            let buffered =
-                self.data_bytes.saturating_sub(slot.progress.consumed.load(Ordering::Relaxed));
-            slot.add_overhead(buffered.saturating_sub(*max));
-            *max = buffered.max(*max);
+        if self.charges_frames
+            && counts.data_frames > 0
+            && slot.progress.frames.add(&counts, &slot.memory, |it| slot.charge(it)).is_err()
+        {
+            slot.eviction.close();
         }
         let work = frame_work(&counts, slot.memory.bytes());
         self.without_pause += work;
@@ -189,8 +185,7 @@ impl Connection {
             work: 0,
             without_pause: 0,
             last_turn: Instant::now(),
-            data_bytes: 0,
-            buffered_max: (!needs_accepted_call).then_some(0),
+            charges_frames: !needs_accepted_call,
         };
         Self { socket, slot, probation, head: HeadTimeout::default(), input, stalled: None }
     }
@@ -497,14 +492,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn peak_unread_frame_bytes_count_towards_the_memory_limit() {
+    async fn unread_payload_and_the_peak_number_of_unread_frames_count_towards_the_memory_limit() {
         let (mut client, mut connection) = connection(false);
         skip_preface(&mut connection);
-        for count in [10, 100, 50] {
+        let slot = connection.slot.clone();
+        for (count, peak) in [(10, 10), (100, 100), (50, 100)] {
             send_and_read_frames(&mut client, &mut connection, 0, count).await;
-            connection.slot.progress.consumed.fetch_add(count * 257, Ordering::Relaxed);
+            assert_eq!(slot.memory.bytes(), peak * 256 + count);
+            (0..count).for_each(|_| slot.progress.frames.remove(1, &slot.memory));
         }
-        assert_eq!(connection.slot.memory.bytes(), 100 * 257);
+        assert_eq!(slot.memory.bytes(), 100 * 256);
     }
 
     #[tokio::test]

@@ -1,16 +1,4 @@
 //! Finds the boundaries of HTTP/2 frames and gRPC messages in a byte stream.
-//!
-//! The HTTP/2 library keeps each DATA frame until the service reads it, and does not report how
-//! many it keeps. Even a frame of one byte takes about 256 bytes of memory. So the connection
-//! counts the frames that arrive, and each request body counts those that it reads.
-
-/// The memory of a buffered DATA frame, without its payload.
-const DATA_FRAME_BYTES: usize = 256;
-
-/// The memory of a buffered DATA frame. The HTTP/2 library itself limits empty frames.
-pub(crate) fn data_frame_bytes(payload: usize) -> usize {
-    if payload == 0 { 0 } else { DATA_FRAME_BYTES + payload }
-}
 
 /// The position in a sequence of frames. Each has a header of `N` bytes, which gives the length of
 /// its payload.
@@ -86,7 +74,9 @@ pub(crate) struct FrameCounts {
     pub(crate) header_bytes: usize,
     /// Number of frames that make `h2` iterate over all open streams: SETTINGS and GOAWAY.
     pub(crate) for_all_streams: usize,
-    /// The memory of the DATA frames.
+    /// The number of DATA frames with a payload. The HTTP/2 library itself limits empty ones.
+    pub(crate) data_frames: usize,
+    /// The payload of the DATA frames.
     pub(crate) data_bytes: usize,
 }
 
@@ -104,7 +94,10 @@ impl Http2Frames {
             let length = u32::from_be_bytes([0, a, b, c]) as usize;
             counts.frames += 1;
             match kind {
-                DATA => counts.data_bytes += data_frame_bytes(length.min(PAYLOAD_MAX)),
+                DATA => {
+                    counts.data_frames += usize::from(length > 0);
+                    counts.data_bytes += length.min(PAYLOAD_MAX);
+                }
                 HEADERS | CONTINUATION => {
                     counts.calls += 1;
                     counts.header_bytes += length.min(PAYLOAD_MAX);
@@ -129,8 +122,10 @@ mod tests {
         let all = [vec![9; 24], frame(1, 50), frame(0, 1), frame(0, 0), frame(0, 200)].concat();
         for size in 1..all.len() {
             let mut frames = Http2Frames::after(24);
-            let bytes: usize = all.chunks(size).map(|part| frames.count(part).data_bytes).sum();
-            assert_eq!(bytes, 2 * DATA_FRAME_BYTES + 201);
+            let counts = all.chunks(size).map(|part| frames.count(part));
+            let sum =
+                counts.fold((0, 0), |sum, it| (sum.0 + it.data_frames, sum.1 + it.data_bytes));
+            assert_eq!(sum, (2, 201));
         }
     }
 }

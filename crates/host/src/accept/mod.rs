@@ -5,7 +5,7 @@
 //! port's connections or its memory.
 //!
 //! Each connection has a [`slot::ConnectionSlot`], with one type for each concern: [`eviction`],
-//! [`memory`], [`buffers`] and [`work`].
+//! [`memory`], [`buffers`], [`unread`] and [`work`].
 
 mod answer;
 pub(crate) mod buffers;
@@ -20,5 +20,6 @@ pub(crate) mod routes;
 pub(crate) mod serve;
 pub(crate) mod slot;
 pub(crate) mod source;
+mod unread;
 pub(crate) mod window;
 pub(crate) mod work;

@@ -17,7 +17,7 @@ use tonic::codegen::StdError;
 
 use crate::accept::buffers::{ENDED, MemoryUser as _, STALL_TIMEOUT};
 use crate::accept::call::Call;
-use crate::accept::frames::{Messages, data_frame_bytes};
+use crate::accept::frames::Messages;
 use crate::accept::memory::Full;
 use crate::accept::work::{DECODED_BYTES_PER_WORK, FREE_DECODE_BYTES};
 
@@ -49,6 +49,7 @@ pub(crate) struct RequestBody<B> {
 
 impl<B> RequestBody<B> {
     pub(crate) fn new(call: Arc<Call>, body: B, message_bytes_max: Limit) -> Self {
+        call.slot.progress.frames.open_body();
         let (framing, idle_timeout) = (Messages::after(0), IdleTimeout::new());
         Self {
             call,
@@ -91,7 +92,7 @@ impl<B> RequestBody<B> {
 
     /// `announced` is the number of further bytes that the header `Content-Length` promises.
     fn on_data(&mut self, data: &[u8], announced: usize) -> Result<(), Status> {
-        self.call.slot.progress.consumed.fetch_add(data_frame_bytes(data.len()), Ordering::Relaxed);
+        self.call.slot.progress.frames.remove(data.len(), &self.call.slot.memory);
         self.received += data.len();
         self.idle_timeout.extend_for_bytes(data.len());
         self.undecoded += data.len();
@@ -211,6 +212,7 @@ where
 impl<B> Drop for RequestBody<B> {
     fn drop(&mut self) {
         self.call.release_request();
+        self.call.slot.progress.frames.close_body(&self.call.slot.memory);
     }
 }
 

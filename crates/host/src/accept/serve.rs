@@ -34,7 +34,7 @@ use crate::accept::request::RequestBody;
 use crate::accept::routes::{Answer, Routes};
 use crate::accept::slot::SlotTable;
 use crate::accept::source::{ConnectionInfo, Remote, new_connection_source};
-use crate::accept::window::{CONNECTION_WINDOW_BYTES, MEMBER_WINDOW_BYTES, STREAM_WINDOW_BYTES};
+use crate::accept::window::{CONNECTION_WINDOW_BYTES, MEMBER_WINDOW_BYTES, stream_window};
 use crate::gzip::{self, Inflater};
 use crate::tls::handshake::handshake;
 use crate::tls::server::TlsServer;
@@ -162,7 +162,10 @@ pub fn serve(
     options: PortOptions,
     shutdown: BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, ()> {
-    let window = if options.members_only { MEMBER_WINDOW_BYTES } else { STREAM_WINDOW_BYTES };
+    let window = match options.members_only {
+        true => MEMBER_WINDOW_BYTES,
+        false => stream_window(options.message_bytes_max),
+    };
     let http = auto::Builder::new(TokioExecutor::new());
     let mut http = if gateway.is_some() { http } else { http.http2_only() };
     // With `writev`, a response is not copied, so its bytes count until they are written.

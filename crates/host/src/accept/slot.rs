@@ -6,7 +6,7 @@
 
 use std::collections::BinaryHeap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::atomic::AtomicBool;
 
 use hashbrown::HashMap;
 use leasehold_limits::table::PORT_BYTES;
@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use crate::accept::buffers::{CallBuffers, MemoryUser};
 use crate::accept::eviction::Eviction;
 use crate::accept::memory::{CALLER_BYTES, Full, MemoryAccount, SharedBytes};
+use crate::accept::unread::UnreadFrames;
 use crate::accept::work::{CallerWork, Scheduler, requeue};
 
 /// The threshold for a small connection; one idle session stays below it. Small connections and
@@ -67,8 +68,7 @@ pub(crate) struct ConnectionSlot {
 /// How far the services have read a connection's requests.
 #[derive(Debug, Default)]
 pub(crate) struct ReadProgress {
-    /// The bytes that the services have read from HTTP/2, counted as in [`super::frames`].
-    pub(crate) consumed: AtomicUsize,
+    pub(crate) frames: UnreadFrames,
     /// Whether the body of the current HTTP/1.1 request was not read to its end.
     pub(crate) has_unread_body: AtomicBool,
 }

@@ -1,46 +1,37 @@
 //! The HTTP/2 flow-control windows of both daemons: how much a client may send before the server
 //! reads it.
 //!
-//! Flow control must slow a fast client down before any other limit is hit. With the default
-//! windows, two problems would occur first:
+//! A client can send one stream window in each round trip, so the window is large. It reserves no
+//! memory. The frames that a client really sends count towards the port's limit until they are
+//! read: see [`super::unread`].
 //!
-//! - `h2` limits the overhead of unread small DATA frames. For each frame below 256 bytes, it
-//!   counts the difference to 256. If the sum exceeds half of the connection's window, `h2` closes
-//!   the connection and all its streams with the error `ENHANCE_YOUR_CALM`. A client cannot foresee
-//!   this, because flow control counts only payload (RFC 9113, section 6.9). A stream with a window
-//!   of 1 MiB can hold fifty thousand messages, but two thousand of them reach an overhead limit of
-//!   512 KiB.
-//! - The unread bytes of a stream also fill the connection's window. Unless the connection's window
-//!   is far larger, one stream that is not read stops all others.
-//!
-//! So the stream window is small, and the connection window is large and computed from it. Memory
-//! is limited by the stream windows, not by the connection window.
-//!
-//! Out of scope: windows that adapt to the network path, because the overhead limit would change
-//! with them.
+//! Out of scope: windows that adapt to the network path, because hyper then also shrinks the window
+//! of the connection.
 
-/// The flow-control window of a stream: the default of RFC 9113. With it, a megabyte takes 17 round
-/// trips at most.
-pub const STREAM_WINDOW_BYTES: u32 = 65_535;
+use leasehold_limits::Limit;
+use leasehold_limits::table::{PORT_BYTES, STORE_MESSAGE_BYTES};
 
-/// The stream window on the peer port. It is larger, because a leader can send only one window of
-/// entries or of a snapshot in each round trip.
+/// The largest flow-control window of a stream. The largest message for a store arrives in two
+/// round trips. A larger window would let fewer streams that send faster than the store writes fill
+/// the memory of their caller.
+pub const STREAM_WINDOW_BYTES: u32 = STORE_MESSAGE_BYTES.value as u32 / 2;
+
+/// The stream window on the peer port.
 pub(crate) const MEMBER_WINDOW_BYTES: u32 = 1 << 20;
 
-/// The flow-control window of a connection. With this size, `FULL_WINDOW_STREAMS_MAX` streams can
-/// fill their windows with the smallest messages without exceeding the overhead limit of `h2`.
-pub const CONNECTION_WINDOW_BYTES: u32 = 2 * FULL_WINDOW_STREAMS_MAX * STREAM_OVERHEAD_BYTES;
-
-/// How many streams of one connection may have full windows at the same time.
-const FULL_WINDOW_STREAMS_MAX: u32 = 256;
-/// The overhead that `h2` counts for a stream full of the smallest messages.
-const STREAM_OVERHEAD_BYTES: u32 =
-    STREAM_WINDOW_BYTES / MESSAGE_BYTES_MIN * (SMALL_FRAME_BYTES - MESSAGE_BYTES_MIN);
-/// The smallest useful message, which renews one token on a session: 5 bytes of gRPC header, 2 for
-/// the attempt number, 5 for the command.
-const MESSAGE_BYTES_MIN: u32 = 12;
-/// `h2` counts overhead for frames below this size (its `DEFAULT_DATA_FRAME_OVERHEAD_THRESHOLD`).
-const SMALL_FRAME_BYTES: u32 = 256;
+/// The flow-control window of a connection. It is so large that the port's memory limit always
+/// comes first, for two reasons:
+///
+/// - The unread bytes of a stream also fill the connection's window. One stream that is not read
+///   must not stop the others.
+/// - For each unread DATA frame below 256 bytes, `h2` counts the difference to 256. If the sum
+///   exceeds half of this window, `h2` closes the connection.
+pub const CONNECTION_WINDOW_BYTES: u32 = 2 * PORT_BYTES.value as u32;
 
 /// The largest window that HTTP/2 allows (RFC 9113, section 6.9.1).
 const _: () = assert!(CONNECTION_WINDOW_BYTES < 1 << 31, "larger than a window may be");
+
+/// The stream window on a client port with this limit for a message.
+pub(crate) fn stream_window(message_bytes_max: Limit) -> u32 {
+    message_bytes_max.value.min(STREAM_WINDOW_BYTES as usize) as u32
+}

@@ -28,6 +28,11 @@ use crate::stream::ByteStream;
 use crate::tls::certificates::CertificatesInUse;
 use crate::tls::config::{TlsClient, TlsFiles};
 
+/// The flow-control window for a response. The largest page of a list arrives in one round trip.
+const STREAM_WINDOW_BYTES: u32 = 4 << 20;
+/// Two streams that the application does not read leave room for the others.
+const CONNECTION_WINDOW_BYTES: u32 = 10 << 20;
+
 /// Builds the endpoint for an address. `connect` is the TCP connect timeout, excluding the DNS
 /// lookup; it grows after each timeout. `keepalive` is both the ping interval and the ping timeout.
 /// Idle connections are pinged too.
@@ -36,6 +41,8 @@ pub fn endpoint(address: &Address, connect: Duration, keepalive: Duration) -> En
         .expect("a checked address makes a URI")
         .connect_timeout(connect)
         .tcp_nodelay(true)
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .http2_keep_alive_interval(keepalive)
         .keep_alive_timeout(keepalive)
         .keep_alive_while_idle(true)

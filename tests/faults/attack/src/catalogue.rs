@@ -628,6 +628,16 @@ pub(crate) static ATTACKS: &[Attack] = &[
         ..DEFAULT
     },
     Attack {
+        name: "streams-windows",
+        http: HttpCoverage::Never,
+        description: "512 write streams that the store does not read fill their windows of 2 MiB",
+        from: Origin::EightAddresses,
+        minimum: &[("windows", 150)],
+        is_variant: true,
+        run: |target| Box::pin(streams::full_windows(target)),
+        ..DEFAULT
+    },
+    Attack {
         name: "streams-settings",
         http: HttpCoverage::Never,
         description: "two connections with 7,000 streams each send SETTINGS frames",

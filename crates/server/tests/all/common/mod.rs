@@ -18,7 +18,7 @@ use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::cluster_service_client::ClusterServiceClient;
 use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
 use leasehold_disk::MachineDisk;
-use leasehold_host::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
+use leasehold_host::CONNECTION_WINDOW_BYTES;
 use leasehold_server::{Config, Listeners, NodeLimits, ServeError, serve_on};
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
@@ -189,7 +189,7 @@ impl Cluster {
         let uri = format!("http://127.0.0.1:{}", self.nodes[at].client_port);
         Endpoint::from_shared(uri)
             .expect("a good address")
-            .initial_stream_window_size(STREAM_WINDOW_BYTES)
+            .initial_stream_window_size(u32::from(u16::MAX))
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .connect_lazy()
     }

@@ -10,7 +10,7 @@ use leasehold_api::pb::store::v1 as pb;
 use leasehold_api::pb::store::v1::mutation::Operation;
 use leasehold_api::pb::store::v1::store_admin_service_client::StoreAdminServiceClient;
 use leasehold_api::pb::store::v1::store_service_client::StoreServiceClient;
-use leasehold_host::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
+use leasehold_host::CONNECTION_WINDOW_BYTES;
 use leasehold_store::{Config, ServeError, Server};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -68,7 +68,7 @@ pub async fn start_unbound(config: Config) -> Store {
     }));
     let endpoint = Endpoint::from_shared(address.clone())
         .expect("an address")
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_stream_window_size(u32::from(u16::MAX))
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
     let client = Client::new(endpoint.connect().await.expect("connects"));
     Store { client, address, stop, served }

@@ -139,7 +139,7 @@ pub(crate) async fn unread_sessions(target: Target) -> Outcome<()> {
 }
 
 /// Keeps a connection open until the server closes it.
-async fn until_closed(wire: &mut RawClient) -> Outcome<()> {
+pub(super) async fn until_closed(wire: &mut RawClient) -> Outcome<()> {
     while !wire.is_closed() {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }

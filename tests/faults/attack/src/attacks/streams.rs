@@ -10,6 +10,7 @@ use leasehold_api::pb::lease::v1::session_request::Command;
 use tokio::task::JoinSet;
 
 use crate::Outcome;
+use crate::attacks::memory::until_closed;
 use crate::attacks::quotas::acquire;
 use crate::target::{Protocol, Target};
 use crate::wire::{
@@ -112,6 +113,28 @@ pub(crate) async fn tiny_frames(target: Target) -> Outcome<()> {
             streams.push(stream);
         }
         std::future::pending().await
+    };
+    target.run_attackers(8, attacker).await
+}
+
+/// Opens write streams and reads no responses, so the store applies backpressure. Then fills the
+/// flow control windows with frames of the largest size.
+pub(crate) async fn full_windows(target: Target) -> Outcome<()> {
+    // Each five zero bytes encode an empty gRPC message.
+    let window = Bytes::from(vec![0; 2 << 20]);
+    let attacker = move |target: Target, _| {
+        let window = window.clone();
+        async move {
+            let mut wire = RawClient::open(&target, target.store()).await?;
+            let mut streams = Vec::new();
+            for _ in 0..64 {
+                let mut stream = wire.begin(WRITE_STREAM).await?;
+                stream.push(window.clone(), false).await?;
+                target.findings.count("windows", 1);
+                streams.push(stream);
+            }
+            until_closed(&mut wire).await
+        }
     };
     target.run_attackers(8, attacker).await
 }
