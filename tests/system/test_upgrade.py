@@ -62,7 +62,7 @@ class SecureCluster(Cluster):
         self.nodes = [self.new_node(f"node-{number}").start(old) for number in (1, 2, 3)]
         settings = self.protection(self.store_access)
         if engine == "postgres":
-            url = Server(directory, "database").create().start().url()
+            url = self.database_url = Server(directory, "database").create().start().url()
             run(old, "data", "install-sql", url)
             settings = f'engine = "postgres"\npostgres.url = "{url}"\npostgres.allow_unreplicated = true\n{settings}'
         self.stores = [Daemon(directory, "store", "store", settings).start(old)]
@@ -220,6 +220,10 @@ def test_the_steps_of_the_changelog_with_one_rollback_lose_no_lease_and_no_write
         daemon.stop()
         daemon.start(binary, **variables)
         wait_for(lambda: cluster.attempt("health", daemon.address).returncode == 0, f"{daemon.name} to serve", daemon.process)
+        load.wait_for_writes()
+
+    if engine == "postgres":
+        run(NEW, "data", "install-sql", cluster.database_url)
         load.wait_for_writes()
 
     # 1. The stores without `grant_keys`

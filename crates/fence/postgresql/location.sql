@@ -13,9 +13,13 @@ exception when feature_not_supported or object_not_in_prerequisite_state then
 end $$;
 
 -- Where these tables are. A restored dump, a copied database and `pg_upgrade` change `tables`.
+--
+-- Only a store of version 0.1.0 reads `server_id`. The script of that version cannot remove the check, because it would have to drop
+-- the column `server`.
 create or replace view leasehold.location as
-  select server_id, concat_ws(' ', server_id, to_regclass('leasehold.mark')::oid, to_regclass('leasehold.value')::oid,
-                              to_regclass('leasehold.prefix_floor')::oid, to_regclass('leasehold.floor')::oid) as tables, timeline
+  select leasehold.refuse_old_store(server_id) as server_id,
+         concat_ws(' ', server_id, to_regclass('leasehold.mark')::oid, to_regclass('leasehold.value')::oid,
+                   to_regclass('leasehold.prefix_floor')::oid, to_regclass('leasehold.floor')::oid) as tables, timeline, server_id as server
     from (select system_identifier # (select oid::bigint from pg_database where datname = current_database()) as server_id
             from pg_control_system()) as server, leasehold.timeline() as timeline;
 

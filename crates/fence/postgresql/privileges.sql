@@ -26,7 +26,8 @@ begin
 end $$;
 
 -- Only roles with usage on the schema can call these. The first two need the privileges of `fence`, the next three need those for the
--- triggers of a table, and the last two change nothing.
+-- triggers of a table, and the others change nothing.
 grant execute on function leasehold.fence_leases, leasehold.prune_at_commit, leasehold.protect, leasehold.unprotect,
-  leasehold.refuse_unfenced, leasehold.timeline, leasehold.wait_for_standbys to public;
+  leasehold.refuse_unfenced, leasehold.timeline, leasehold.wait_for_standbys, leasehold.piece_key, leasehold.read_pieces,
+  leasehold.refuse_old_store to public;
 commit;

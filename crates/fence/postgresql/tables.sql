@@ -28,7 +28,8 @@ do $$ begin
   end if;
 end $$;
 
--- The values of the store. The row with the resource '' is the counter with which a store notices that this database went back.
+-- The values of the store. The rows with the resource '' are the pieces of long values, and the counter with which a store notices
+-- that this database went back.
 create table if not exists leasehold.value (
   resource text collate "C",
   key text collate "C",

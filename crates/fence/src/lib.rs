@@ -105,6 +105,7 @@ pub use stale::Stale;
 pub const POSTGRESQL: &str = concat!(
     include_str!("../postgresql/begin.sql"),
     include_str!("../postgresql/tables.sql"),
+    include_str!("../postgresql/pieces.sql"),
     include_str!("../postgresql/location.sql"),
     include_str!("../postgresql/floors.sql"),
     include_str!("../postgresql/fence.sql"),

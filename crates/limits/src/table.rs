@@ -164,8 +164,7 @@ limits! {
     /// Counts keys and values. 0 means unlimited.
     STORE_BYTES_PER_CLIENT bytes_per_client_max = 0, "stored bytes", CALLER, 0 => usize::MAX;
     STORE_VALUE_BYTES value_bytes_max = VALUE_BYTES_MAX, "bytes in one value", CALLER;
-    /// Counts the size of the values after the write. In PostgreSQL an append of one byte copies
-    /// the whole value, and all other requests wait meanwhile.
+    /// Counts the size of the values after the write.
     STORE_WRITTEN_BYTES written_bytes_max = 16 * MIB, "bytes in the values of one write", CALLER;
     /// A write has up to 3 MiB of data, plus its encoding.
     STORE_MESSAGE_BYTES message_bytes_max = 4 * MIB, "bytes in one message", CALLER;

@@ -152,25 +152,35 @@ def pooler(server, *settings, user="store"):
     process.stop(signal.SIGKILL)
 
 
-@contextmanager
 def slow_link(server, connect, round_trip):
     """A slow link to this server, with its delays in seconds. Yields it as a server."""
+
+    def on_connect():
+        time.sleep(connect)
+        return lambda _: None, lambda _: time.sleep(round_trip)
+
+    return link_to(server, on_connect)
+
+
+@contextmanager
+def link_to(server, on_connect):
+    """A proxy for this server. `on_connect` returns two functions, which see each chunk to and from the server before it is passed on."""
     link = Server(server.directory, f"link-{time.monotonic_ns()}")
     start = lambda work, *arguments: threading.Thread(target=work, args=arguments, daemon=True).start()
 
-    def copy(source, target, delay):
+    def copy(source, target, on_chunk):
         with suppress(OSError):
             while data := source.recv(1 << 20):
-                time.sleep(delay)
+                on_chunk(data)
                 target.sendall(data)
             target.shutdown(socket.SHUT_WR)
 
     def serve(near):
         with near, socket.socket(socket.AF_UNIX) as far:
-            time.sleep(connect)
+            on_request, on_response = on_connect()
             far.connect(f"{server.directory}/.s.PGSQL.{server.port}")
-            start(copy, near, far, 0)
-            copy(far, near, round_trip)
+            start(copy, near, far, on_request)
+            copy(far, near, on_response)
 
     def accept():
         with suppress(OSError):

@@ -581,32 +581,30 @@ def test_a_database_copy_has_a_different_identity(primary, cluster, stores):
 
 def test_a_frozen_store_does_not_keep_its_locks(primary, cluster, stores):
     frozen, other, token = stores[0], stores[1].stub(), cluster.acquire("frozen")
-    append(other, "frozen", token, 1, "a")
-    log_of(frozen.stub(), "frozen", token)
+    primary.fence("frozen", 1 << 62)
     sessions = lambda state: primary.sql(f"select 1 from pg_stat_activity where application_name = 'leasehold store' and {state}")
-    # The trigger blocks the store inside its transaction. Appends are written before the commit is sent.
+    # The trigger blocks the store inside its transaction. The reset of a mark is counted before the commit is sent.
     primary.sql(
         "create function slow() returns trigger language plpgsql as "
         "$$ begin while not pg_try_advisory_xact_lock(1) loop perform pg_sleep(0.01); end loop; return new; end $$",
-        "create trigger slow before insert on leasehold.value for each row when (new.resource = 'frozen') execute function slow()",
+        "create trigger slow before update of resets on leasehold.store for each row execute function slow()",
     )
-    writing = threading.Thread(target=lambda: reason(lambda: append(frozen.stub(), "frozen", token, 2, "late")))
+    request = store_pb.ResetMarkRequest(resource="frozen", expected_mark=store_pb.Mark(token=1 << 62), token=token)
+    admin = store_rpc.StoreAdminServiceStub(channel(frozen.address()))
     try:
         with primary.connect() as gate:
             gate.execute("select pg_advisory_xact_lock(1)")
-            writing.start()
+            reset = admin.ResetMark.future(request, timeout=TIMEOUT)
             wait_for(lambda: sessions("wait_event = 'PgSleep'"), "the store within its transaction")
             frozen.send_signal(signal.SIGSTOP)
             # On a busy machine, some threads run on for a while, and one of them could commit.
             os.waitid(os.P_PID, frozen.pid, os.WSTOPPED)
         wait_for(lambda: sessions("state = 'idle in transaction'"), "a transaction of the frozen store")
         wait_for(lambda: not sessions("state = 'idle in transaction'"), "the database to end it")
-        append(other, "frozen", cluster.acquire("frozen"), 1, "b")
+        assert reason(lambda: append(other, "frozen", token, 1, "a")) == "STALE_TOKEN", "the mark is unlocked, and was not reset"
     finally:
         frozen.send_signal(signal.SIGCONT)
-    writing.join()
-    primary.sql("drop function slow cascade")
-    assert log_of(other, "frozen") == "ab"
+    assert reset.exception()
 
 
 def test_a_write_without_a_sequence_waits_for_a_locked_resource(primary, cluster, stores):

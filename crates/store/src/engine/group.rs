@@ -1,7 +1,7 @@
 //! The changes of a group commit, buffered in memory until the engine commits them.
 //!
-//! PostgreSQL copies a whole value on every write. Without this buffer, a thousand appends of one
-//! byte to a value of half a megabyte would copy half a gigabyte. With it they copy the value once.
+//! Each engine rewrites the last kilobytes of a value for an append. With this buffer, a thousand
+//! appends in one commit rewrite them once.
 
 use std::collections::BTreeMap;
 

@@ -33,13 +33,33 @@ fn nested_prunes() -> Vec<Vec<Request>> {
     groups
 }
 
-async fn assert_matches_model(store: &Store, scenario: Vec<Vec<Request>>) {
-    let (mut model, stream) = (Model::new(), std::sync::Arc::default());
+/// Puts, appends and deletes of lengths around the sizes of pieces, on keys with a common prefix.
+fn long_values(seed: u64) -> Vec<Vec<Request>> {
+    let mut random = fastrand::Rng::with_seed(seed);
+    let mut change = || {
+        let length = [0, 1, 100, 1_535, 1_536, 1_537, 3_073, 20_000][random.usize(..8)];
+        let text = String::from_iter(std::iter::repeat_with(|| random.alphabetic()).take(length));
+        let (key, resource) = (["k", "kk"][random.usize(..2)], ["r", "r/1"][random.usize(..2)]);
+        let mutation = match random.u8(..12) {
+            0 => delete(key),
+            1 => put(key, &text),
+            _ => append(key, &text),
+        };
+        write(resource, 1, 0, [mutation])
+    };
+    (0..40).map(|at| (0..=at % 3).map(|_| change()).collect()).collect()
+}
+
+/// Several `stores` must share a database. Each group goes to one of them, so that their caches are
+/// sometimes out of date.
+async fn assert_matches_model(stores: &[Store], scenario: Vec<Vec<Request>>) {
+    let (mut model, mut random) = (Model::new(), fastrand::Rng::with_seed(scenario.len() as u64));
     // As in the store, a request that moves a floor shares no transaction with others.
     let is_alone = |it: &Request| {
         matches!(it, Request::Adopt { .. } | Request::LowerFloor(_) | Request::Prune(..))
     };
     for group in scenario.iter().flat_map(|it| it.chunk_by(|a, b| !is_alone(a) && !is_alone(b))) {
+        let (store, stream) = (&stores[random.usize(..stores.len())], std::sync::Arc::default());
         if let [step] = group
             && is_alone(step)
         {
@@ -59,7 +79,7 @@ async fn assert_matches_model(store: &Store, scenario: Vec<Vec<Request>>) {
             assert_eq!(answer, expected, "{request:?} in {scenario:?}");
         }
     }
-    let (expected, mut values) = (model.contents(), Vec::new());
+    let (store, expected, mut values) = (&stores[0], model.contents(), Vec::new());
     for resource in ["r", "r/1", "s"] {
         let mut after = None;
         loop {
@@ -134,7 +154,7 @@ proptest! {
         let (_, storage) = new_store();
         Runtime::new().expect("starts").block_on(async {
             let store = start(storage, 100);
-            assert_matches_model(&store, scenario).await;
+            assert_matches_model(std::slice::from_ref(&store), scenario).await;
             store.stop().await.expect("closes");
         });
     }
@@ -143,7 +163,7 @@ proptest! {
 #[tokio::test]
 async fn nested_prunes_keep_the_highest_floor_and_revision() {
     let store = start(new_store().1, 100);
-    assert_matches_model(&store, nested_prunes()).await;
+    assert_matches_model(std::slice::from_ref(&store), nested_prunes()).await;
     store.stop().await.expect("closes");
 }
 
@@ -193,27 +213,39 @@ mod postgres {
         });
     }
 
-    fn run(check: impl AsyncFnOnce(&Store)) {
+    fn run(check: impl AsyncFnOnce(&[Store])) {
         let _guard = DATABASE.lock();
         Runtime::new().expect("starts").block_on(async {
             let database = database();
             empty(&database).await;
-            let store = Store::connect(&database, &Config::default()).await.expect("connects");
-            check(&store).await;
-            store.stop().await.expect("stops");
+            let connect =
+                async || Store::connect(&database, &Config::default()).await.expect("connects");
+            let stores = [connect().await, connect().await];
+            check(&stores).await;
+            for store in stores {
+                store.stop().await.expect("stops");
+            }
         });
     }
 
     #[test]
     #[ignore = "needs PostgreSQL: tests/run.py postgresql"]
     fn nested_prunes_match_the_model() {
-        run(async |store| assert_matches_model(store, nested_prunes()).await);
+        run(async |stores| assert_matches_model(stores, nested_prunes()).await);
+    }
+
+    #[test]
+    #[ignore = "needs PostgreSQL: tests/run.py postgresql"]
+    fn long_values_match_the_model() {
+        for seed in 0..8 {
+            run(async |stores| assert_matches_model(stores, long_values(seed)).await);
+        }
     }
 
     #[test]
     #[ignore = "needs PostgreSQL: tests/run.py postgresql"]
     fn the_counter_changes_only_by_compare_and_swap() {
-        run(assert_counter_changes_by_compare_and_swap);
+        run(async |stores| assert_counter_changes_by_compare_and_swap(&stores[0]).await);
     }
 
     proptest! {
@@ -222,7 +254,7 @@ mod postgres {
         #[test]
         #[ignore = "needs PostgreSQL: tests/run.py postgresql"]
         fn the_postgresql_engine_matches_the_model(scenario in scenario()) {
-            run(async |store| assert_matches_model(store, scenario).await);
+            run(async |stores| assert_matches_model(stores, scenario).await);
         }
     }
 }

@@ -25,6 +25,7 @@ use super::statements::Statements;
 /// * A transaction waits for a lock only if another transaction has just created the same resource.
 ///   That wait must not block all other requests.
 /// * A frozen store must not keep its locks, because the other stores need them.
+/// * The statements that change marks and values have no effect without `leasehold.may_write`.
 pub(super) const SETTINGS: &str = "
     set local statement_timeout = 0;
     set local search_path = pg_catalog, pg_temp;
@@ -32,6 +33,7 @@ pub(super) const SETTINGS: &str = "
     set local client_min_messages = warning;
     set local lock_timeout = '20ms';
     set local idle_in_transaction_session_timeout = '5s';
+    set local leasehold.may_write = on;
     set local jit = off;
     set local plan_cache_mode = force_generic_plan;
     set local enable_seqscan = off;
@@ -100,8 +102,17 @@ pub(super) const DEFAULT_ACCESS: &str = "";
 
 /// Begins a transaction with the [`SETTINGS`]. `access` is [`READ_ONLY`] or [`DEFAULT_ACCESS`].
 pub(super) async fn begin(client: &Client, access: &str) -> Result<(), Error> {
-    let begin = format!("begin isolation level read committed {access}; {SETTINGS}");
+    client.batch_execute(&begin_text(access)).await
+}
+
+/// Begins a transaction whose changes have no effect until the statement `check_guess` allows them.
+pub(super) async fn begin_guess(client: &Client) -> Result<(), Error> {
+    let begin = begin_text(DEFAULT_ACCESS) + "; set local leasehold.may_write = off";
     client.batch_execute(&begin).await
+}
+
+fn begin_text(access: &str) -> String {
+    format!("begin isolation level read committed {access}; {SETTINGS}")
 }
 
 /// Reads a counter from a signed `bigint` column. Null counts as 0.

@@ -10,12 +10,18 @@
 //! * Retried writes and reads with a token lock the high-water mark as well. So their responses
 //!   wait until the data that they depend on is durable.
 //! * A commit has an unknown outcome until the synchronous standbys have confirmed it.
+//!
+//! Most transactions take one round trip, because the store decides on a [`guess`] of the rows,
+//! which the database checks under the same locks.
 
 mod connection;
 mod connector;
 mod error;
+mod guess;
 mod identity;
+mod plan;
 mod restore;
+mod row_cache;
 mod rows;
 mod servers;
 mod standbys;
@@ -45,11 +51,12 @@ use crate::rules::{Metadata, Page, Query, Request, RequestResult, RestoreProgres
 use connection::{Connection, number, signed};
 use connector::Connector;
 use error::TransactionError;
+use plan::StepResult;
 use restore::restore;
+use row_cache::RowCache;
 use rows::{WHOLE_PAGE, read_metadata, read_page};
 use transaction::{
-    BACKOFF, StepResult, TRIES_MAX, WAIT_AFTER, busy, follow_allow_unreplicated, prune, transact,
-    wait_for_mark,
+    BACKOFF, TRIES_MAX, WAIT_AFTER, busy, follow_allow_unreplicated, prune, transact, wait_for_mark,
 };
 
 /// Limit on concurrent reads, separately for those with and without a token. Each read uses its own
@@ -70,6 +77,7 @@ struct Postgres {
     connector: Connector,
     queue: queue::Sender,
     idle: Arc<Mutex<Vec<Connection>>>,
+    cache: Arc<Mutex<RowCache>>,
     reads: FairSemaphore,
     /// Reads with a token have their own limit, because they may wait for a standby.
     fenced_reads: FairSemaphore,
@@ -99,11 +107,13 @@ pub(crate) async fn open(
     follow_allow_unreplicated(&first).await.map_err(Fault::from)?;
     let idle = Arc::new(Mutex::new(vec![first]));
     let (queue, jobs) = queue::channel(queue_max, health);
-    writer::start(jobs, connector.clone());
+    let cache = Arc::default();
+    writer::start(jobs, connector.clone(), Arc::clone(&cache));
     Ok(Arc::new(Postgres {
         connector,
         queue,
         idle,
+        cache,
         reads: FairSemaphore::new(READS_MAX, STORE_READS_WAITING),
         fenced_reads: FairSemaphore::new(READS_MAX, STORE_READS_WAITING),
         lock_waits: Arc::new(Semaphore::new(READS_MAX / 2)),
@@ -277,10 +287,14 @@ impl Engine for Postgres {
 
 impl Postgres {
     async fn metadata(&self, source: Source, for_writes: bool) -> Result<Metadata, Problem> {
+        let cache = self.cache.clone();
         let read = self.run(source, for_writes, move |session| async move {
             let state = session.read(session.client.query_one(&session.sql.state, &[])).await?;
             match for_writes {
-                true => session.check_writable(&state)?,
+                true => {
+                    session.check_writable(&state)?;
+                    cache.lock().set_state(&state);
+                }
                 false => session.identity.check(&state)?,
             }
             Ok(read_metadata(&state)?)
@@ -300,12 +314,12 @@ impl Postgres {
             let may_wait = began.elapsed() >= WAIT_AFTER && !has_waited;
             let wait = may_wait.then(|| self.lock_waits.clone().try_acquire_owned().ok()).flatten();
             has_waited |= wait.is_some();
-            let (raise, query) = (raise.clone(), query.clone());
+            let (raise, query, cache) = (raise.clone(), query.clone(), self.cache.clone());
             let done = self.run(source, true, |connection| async move {
                 if let Some(_permit) = wait {
                     wait_for_mark(&connection, raise.resource()).await?;
                 }
-                transact(&connection, &[(&raise, Some(&query))], WHOLE_PAGE).await
+                guess::transact(&connection, &cache, &[(&raise, Some(&query))], WHOLE_PAGE).await
             });
             match done.await {
                 Ok(mut results) => match results.pop() {
@@ -358,7 +372,7 @@ async fn apply_alone(
     connection: &Connection,
     request: &Request,
 ) -> Result<Result<RequestResult, Problem>, TransactionError> {
-    let result = transact(connection, &[(request, None)], WHOLE_PAGE).await?.pop();
+    let result = transact(connection, &[(request, None)], WHOLE_PAGE).await?.results.pop();
     let Some(Ok(outcome)) = result.map(|it| it.outcome) else { return Ok(Err(busy().into())) };
     Ok(outcome.map(RequestResult::Write).map_err(Problem::from))
 }

@@ -3,17 +3,23 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use futures_util::future::join4;
 use leasehold_fence::{Floor, Mark};
 use leasehold_types::{ClusterId, PAGE_BYTES_MAX};
 use tokio_postgres::types::ToSql;
-use tokio_postgres::{Error, Row};
+use tokio_postgres::{Client, Error, Row, Statement};
 
 use super::connection::{Session, number, signed};
 use super::identity::database_id;
 use crate::engine::group::{Base, Group};
 use crate::fault::StorageFault;
-use crate::rules::mutations::ValueStat;
+use crate::rules::mutations::{ValueStat, length};
 use crate::rules::{Counter, Entry, Metadata, Page, Query, Record, RestoreProgress};
+
+/// An append extends the piece whose number is the length of the value divided by this. So it
+/// rewrites fewer bytes than this, and the piece usually stays below PostgreSQL's TOAST threshold.
+/// It is part of the stored format, because the numbers order the pieces.
+const PIECE_BYTES: u64 = 1_536;
 
 /// Reads the result of the `state` statement. A restored store is unbound, because it may have lost
 /// high-water marks.
@@ -92,7 +98,7 @@ pub(super) async fn read_page(
 #[derive(Default)]
 pub(super) struct LockedRows {
     pub(super) records: BTreeMap<String, Record>,
-    stats: BTreeMap<String, BTreeMap<String, ValueStat>>,
+    pub(super) stats: BTreeMap<String, BTreeMap<String, ValueStat>>,
     /// The floors of prefixes that can refuse a request.
     floors: Vec<(String, Floor)>,
     /// Whether the store is unbound because its database was restored.
@@ -121,6 +127,10 @@ impl LockedRows {
         Ok(rows)
     }
 
+    pub(super) fn value(&self, resource: &str, key: &str) -> Option<&ValueStat> {
+        self.stats.get(resource)?.get(key)
+    }
+
     /// Decodes the result of the `floors` statement.
     pub(super) fn set_floors(&mut self, floors: &[Row]) {
         self.floors = floors.iter().map(|row| (row.get(0), Floor::new(number(row, 1)))).collect();
@@ -128,14 +138,14 @@ impl LockedRows {
 }
 
 impl Base for LockedRows {
-    const REWRITTEN_BYTES_MAX: u64 = leasehold_types::VALUE_BYTES_MAX as u64;
+    const REWRITTEN_BYTES_MAX: u64 = PIECE_BYTES;
 
     fn record(&self, resource: &str) -> Result<Record, StorageFault> {
         Ok(self.records.get(resource).cloned().unwrap_or_default())
     }
 
     fn stat(&self, resource: &str, key: &str) -> Result<Option<ValueStat>, StorageFault> {
-        Ok(self.stats.get(resource).and_then(|keys| keys.get(key)).copied())
+        Ok(self.value(resource, key).copied())
     }
 
     fn prefix_floor(&self, resource: &str) -> Result<Floor, StorageFault> {
@@ -151,28 +161,42 @@ pub(super) struct Columns<'a> {
     added: Marks<'a>,
     put: Values<'a>,
     appended: Values<'a>,
+    /// For each appended value, the number of the piece that gets its new bytes.
+    pieces: Vec<i32>,
     deleted: Values<'a>,
 }
 
 /// Resources, tokens, sequences, revisions and responses.
-type Marks<'a> = (Vec<&'a str>, Vec<i64>, Vec<i64>, Vec<i64>, Vec<Vec<u8>>);
+pub(super) type Marks<'a> = (Vec<&'a str>, Vec<i64>, Vec<i64>, Vec<i64>, Vec<Vec<u8>>);
 /// Resources, keys, versions, tokens and bytes.
 pub(super) type Values<'a> = (Vec<&'a str>, Vec<&'a str>, Vec<i64>, Vec<i64>, Vec<&'a [u8]>);
+
+/// The row of a high-water mark, for [`Marks`].
+pub(super) fn mark_row<'a>(
+    resource: &'a str,
+    record: &Record,
+) -> (&'a str, i64, i64, i64, Vec<u8>) {
+    let (token, sequence) = record.mark.to_parts();
+    (resource, signed(token), signed(sequence), signed(record.revision), record.answer.to_bytes())
+}
 
 impl<'a> Columns<'a> {
     pub(super) fn of(group: &'a Group<LockedRows>) -> Self {
         let mut all = Self::default();
-        for (resource, Record { mark, revision, answer, .. }) in &group.records {
+        for (resource, record) in &group.records {
             let is_stored = group.base.records.contains_key(resource);
             let marks = if is_stored { &mut all.changed } else { &mut all.added };
-            let (token, sequence) = (signed(mark.to_parts().0), signed(mark.sequence()));
-            marks.extend([(&**resource, token, sequence, signed(*revision), answer.to_bytes())]);
+            marks.extend([mark_row(resource, record)]);
         }
         for (resource, keys) in &group.values {
             for (key, value) in keys {
                 let values = match value.stat {
                     None => &mut all.deleted,
-                    Some(_) if value.is_append() => &mut all.appended,
+                    Some(_) if value.is_append() => {
+                        let stored = length(value.stat) - value.tail.len() as u64;
+                        all.pieces.push((stored / PIECE_BYTES) as i32);
+                        &mut all.appended
+                    }
                     Some(_) => &mut all.put,
                 };
                 let version = signed(value.stat.map_or(0, |stat| stat.version));
@@ -182,31 +206,35 @@ impl<'a> Columns<'a> {
         all
     }
 
-    /// Writes the less common changes that [`Self::write`] does not cover, such as new high-water
-    /// marks.
-    pub(super) async fn write_uncommon_changes(&self, session: &Session) -> Result<(), Error> {
-        let (client, sql) = (&session.client, &session.sql);
-        let Self { added: m, appended: v, deleted: d, .. } = self;
-        if !m.0.is_empty() {
-            client.execute(&sql.add_marks, &[&m.0, &m.1, &m.2, &m.3, &m.4]).await?;
-        }
-        if !v.0.is_empty() {
-            client.execute(&sql.append, &[&v.0, &v.1, &v.2, &v.3, &v.4]).await?;
-        }
-        if !d.0.is_empty() {
-            client.execute(&sql.delete, &[&d.0, &d.1]).await?;
-        }
-        Ok(())
+    /// Writes all changes. The first poll sends the statements.
+    pub(super) async fn write(&self, Session { client, sql, .. }: &Session) -> Result<(), Error> {
+        let Self { added: n, appended: a, pieces, deleted: d, changed: m, put: v } = self;
+        let (added, appended, deleted, written) = join4(
+            execute_unless(client, n.0.is_empty(), &sql.add_marks, &[&n.0, &n.1, &n.2, &n.3, &n.4]),
+            execute_unless(
+                client,
+                a.0.is_empty(),
+                &sql.append,
+                &[&a.0, &a.1, &a.2, &a.3, &a.4, pieces],
+            ),
+            execute_unless(client, d.0.is_empty(), &sql.delete, &[&d.0, &d.1]),
+            execute_unless(
+                client,
+                m.0.is_empty() && v.0.is_empty(),
+                &sql.write,
+                &[&m.0, &m.1, &m.2, &m.3, &m.4, &v.0, &v.1, &v.2, &v.3, &v.4],
+            ),
+        )
+        .await;
+        added.and(appended).and(deleted).and(written).map(drop)
     }
+}
 
-    /// Updates high-water marks and sets values, in one statement.
-    pub(super) async fn write(&self, session: &Session) -> Result<(), Error> {
-        let (m, v) = (&self.changed, &self.put);
-        if m.0.is_empty() && v.0.is_empty() {
-            return Ok(());
-        }
-        let columns: [&(dyn ToSql + Sync); 10] =
-            [&m.0, &m.1, &m.2, &m.3, &m.4, &v.0, &v.1, &v.2, &v.3, &v.4];
-        session.client.execute(&session.sql.write, &columns).await.map(drop)
-    }
+async fn execute_unless(
+    client: &Client,
+    is_empty: bool,
+    statement: &Statement,
+    columns: &[&(dyn ToSql + Sync)],
+) -> Result<u64, Error> {
+    if is_empty { Ok(0) } else { client.execute(statement, columns).await }
 }

@@ -4,7 +4,7 @@ use futures_util::future::try_join_all;
 use tokio_postgres::{Client, Error, Statement};
 
 macro_rules! statements {
-    ($($(#[doc = $about:literal])* $name:ident: $sql:literal;)+) => {
+    ($($(#[doc = $about:literal])* $name:ident: $sql:expr;)+) => {
         #[derive(Debug)]
         pub(super) struct Statements { $($(#[doc = $about])* pub(super) $name: Statement),+ }
 
@@ -15,6 +15,27 @@ macro_rules! statements {
                 Ok(Self { $($name: all.next().expect("each text was prepared")),+ })
             }
         }
+    };
+}
+
+/// The text of the `state` statement.
+macro_rules! state {
+    () => {
+        "select s.*, s::text as summary,
+           (select bytes from leasehold.value where resource = '' and key = 'counter') as counter
+         from (
+           select database_id # s.tableoid::bigint as tables_id, l.server as server_id, l.timeline,
+             cluster_id, cluster_id is not null and not exists (
+               select from leasehold.binding b where b.tables = l.tables and b.written_by = b.xmin
+               and (b.timeline is null or l.timeline in (0, b.timeline))) as is_restored,
+             resets, first_revision, restore_id, restore_sequence,
+             hashtextextended(concat_ws(' ', extract(epoch from pg_postmaster_start_time()),
+                                        l.timeline, l.tables, cluster_id), 0) as run,
+             (select last_value from leasehold.floor) as floor,
+             (select max(floor) from leasehold.prefix_floor) as highest_prefix_floor,
+             current_setting('default_transaction_read_only')::bool as is_read_only,
+             current_setting('synchronous_standby_names') as standbys
+           from leasehold.store s, leasehold.location l offset 0) s"
     };
 }
 
@@ -35,30 +56,61 @@ statements! {
     /// Settings and counters of the whole store. The id is mixed with the table's OID, because a
     /// restored dump has the same stored id but a new table. `is_restored`: the store was bound,
     /// but not at this location. `run` changes whenever the database may have lost a commit.
-    state: "select database_id # s.tableoid::bigint as tables_id, server_id, l.timeline, cluster_id,
-              cluster_id is not null and not exists (
-                select from leasehold.binding b where b.tables = l.tables and b.written_by = b.xmin
-                and (b.timeline is null or l.timeline in (0, b.timeline))) as is_restored,
-              resets, first_revision, restore_id, restore_sequence,
-              hashtextextended(concat_ws(' ', extract(epoch from pg_postmaster_start_time()),
-                                         l.timeline, l.tables, cluster_id), 0) as run,
-              (select bytes from leasehold.value where resource = '' and key = 'counter') as counter,
-              (select last_value from leasehold.floor) as floor,
-              (select max(floor) from leasehold.prefix_floor) as highest_prefix_floor,
-              current_setting('default_transaction_read_only')::bool as is_read_only,
-              current_setting('synchronous_standby_names') as standbys
-            from leasehold.store s, leasehold.location l";
+    /// `summary` has all columns except the counter, on which no read or write depends.
+    state: state!();
+    /// The first check of a guess. Locks the high-water marks of the resources $1 if they are $2 to
+    /// $5, and reserves the names $6 of new resources.
+    lock_guessed: "select set_config('leasehold.may_write', case when
+                     cardinality($1::text[]) = (
+                       select count(*)
+                       from unnest($1, $2::int8[], $3::int8[], $4::int8[], $5::bytea[])
+                         as g(resource, token, sequence, revision, answer), lateral (
+                           select from leasehold.mark m where m.resource = g.resource
+                           and (m.token, m.store_sequence, m.revision, m.answer)
+                             = (g.token, g.sequence, g.revision, g.answer)
+                           for update skip locked) l)
+                     and not exists (
+                       select from unnest($6::text[]) as n(resource)
+                       where not pg_try_advisory_xact_lock(hashtextextended(n.resource, 7300)))
+                     then 'locked' else 'off' end, true)";
+    /// The second check of a guess. Returns the `state`, and allows changes if
+    ///
+    /// * the first check has passed,
+    /// * the summary of the state is $1,
+    /// * the resources $2 have no high-water mark,
+    /// * the values of $3 and $4 have the versions $5 and the lengths $6, or are missing for null,
+    /// * and no floor of a prefix of the resources $7 is above their tokens $8.
+    check_guess: concat!(
+        "select *, set_config('leasehold.may_write', case when
+           current_setting('leasehold.may_write') = 'locked' and summary = $1
+           and not exists (select from leasehold.mark where resource = any($2))
+           and not exists (
+             select from unnest($3::text[], $4::text[], $5::int8[], $6::int8[])
+               as g(resource, key, version, length) left join lateral (
+                 select version, octet_length(bytes) + appended as length from leasehold.value
+                 where resource = g.resource and key = g.key limit 1) v on true
+             where (v.version, v.length) is distinct from (g.version, g.length))
+           and not exists (
+             select from unnest($7::text[], $8::int8[]) as g(resource, token), lateral (
+               select from leasehold.prefix_floor
+               where floor > g.token and starts_with(g.resource, prefix) limit 1) f)
+           then 'on' else 'off' end, true) = 'on' as is_right
+         from (", state!(), ") as state");
+    /// After a wrong guess: the high-water marks of resources, with the columns of `lock`.
+    correct_guess: "select resource, token, store_sequence, revision, answer from leasehold.mark
+                    where resource = any($1) and current_setting('leasehold.may_write') = 'off'";
     /// The floors above the token $2 that apply to one of the resources $1.
     floors: "select prefix, floor from leasehold.prefix_floor where floor > $2
              and exists (select from unnest($1::text[]) as r where starts_with(r, prefix))";
     /// The versions and lengths of values. The `limit` clause forces one index lookup for each key,
     /// even if the table is still small.
-    stats: "select v.resource, v.key, v.version, octet_length(v.bytes)::int8
+    stats: "select v.resource, v.key, v.version, (octet_length(v.bytes) + v.appended)::int8
             from unnest($1::text[], $2::text[]) as u(resource, key), lateral (
               select * from leasehold.value where resource = u.resource and key = u.key limit 1) v";
     /// Inserts new high-water marks. Fails if another transaction has inserted one of them.
     add_marks: "insert into leasehold.mark (resource, token, store_sequence, revision, answer)
-                select * from unnest($1::text[], $2::int8[], $3::int8[], $4::int8[], $5::bytea[])";
+                select * from unnest($1::text[], $2::int8[], $3::int8[], $4::int8[], $5::bytea[])
+                where current_setting('leasehold.may_write') = 'on'";
     /// Changes high-water marks ($1 to $5) and sets values ($6 to $10). A new token resets the
     /// `sequence` column, which the SQL function `leasehold.fence()` uses.
     ///
@@ -67,30 +119,53 @@ statements! {
     write: "with marks as (
               insert into leasehold.mark as m (resource, token, store_sequence, revision, answer)
               select * from unnest($1::text[], $2::int8[], $3::int8[], $4::int8[], $5::bytea[])
+              where current_setting('leasehold.may_write') = 'on'
               on conflict (resource) do update
               set token = excluded.token, store_sequence = excluded.store_sequence,
                   revision = excluded.revision, answer = excluded.answer,
                   sequence = case when m.token = excluded.token then m.sequence else 0 end)
             insert into leasehold.value
             select * from unnest($6::text[], $7::text[], $8::int8[], $9::int8[], $10::bytea[])
+            where current_setting('leasehold.may_write') = 'on'
             on conflict (resource, key) do update
-            set version = excluded.version, token = excluded.token, bytes = excluded.bytes";
-    append: "insert into leasehold.value as v
-             select * from unnest($1::text[], $2::text[], $3::int8[], $4::int8[], $5::bytea[])
-             on conflict (resource, key) do update set version = excluded.version,
-               token = excluded.token, bytes = v.bytes || excluded.bytes";
+            set version = excluded.version, token = excluded.token, bytes = excluded.bytes,
+                appended = 0";
+    /// Appends $5 to the pieces with the numbers $6: see `crates/fence/postgresql/pieces.sql`.
+    /// Piece 0 is the value's own row. For other pieces, its `bytes` are not copied.
+    append: "with appends as (
+               select * from unnest($1::text[], $2::text[], $3::int8[], $4::int8[], $5::bytea[],
+                                    $6::int4[]) as a(resource, key, version, token, bytes, piece)
+               where current_setting('leasehold.may_write') = 'on'),
+             pieces as (
+               insert into leasehold.value as p
+               select '', leasehold.piece_key(resource, key, piece), 0, 0, bytes
+               from appends where piece > 0 and bytes <> ''
+               on conflict (resource, key) do update set bytes = p.bytes || excluded.bytes),
+             flag as (
+               insert into leasehold.value select '', 'pieces', 0, 0, '' from appends
+               where piece > 0 limit 1 on conflict do nothing)
+             insert into leasehold.value as v
+             select resource, key, version, token, case when piece = 0 then bytes else '' end,
+                    case when piece = 0 then 0 else octet_length(bytes) end from appends
+             on conflict (resource, key) do update
+             set version = excluded.version, token = excluded.token,
+                 bytes = case when excluded.bytes = '' then v.bytes
+                              else v.bytes || excluded.bytes end,
+                 appended = v.appended + excluded.appended";
     delete: "delete from leasehold.value v using unnest($1::text[], $2::text[]) as d(resource, key),
                lateral (select ctid from leasehold.value
                         where resource = d.resource and key = d.key limit 1) as found
-             where v.ctid = found.ctid";
+             where v.ctid = found.ctid and current_setting('leasehold.may_write') = 'on'";
     /// Reads a resource's high-water mark and at most $5 keys that are >= $2, > $3 and < $4. Values
     /// beyond the first $6 bytes are null.
     read: "select m.token, m.store_sequence, v.key, v.version, v.token,
-                  case when v.total <= $6 then v.bytes end
+                  case when v.total > $6 then null when v.appended = 0 then v.bytes
+                       else v.bytes || leasehold.read_pieces($1, v.key, v.appended) end
            from (select) as one left join leasehold.mark m on m.resource = $1
            left join lateral (
-             select *, sum(octet_length(key) + octet_length(bytes)) over (order by key) as total
-             from (select key, version, token, bytes from leasehold.value
+             select *, sum(octet_length(key) + octet_length(bytes) + appended)
+                         over (order by key) as total
+             from (select key, version, token, bytes, appended from leasehold.value
                    where resource = $1 and key >= $2 and key > $3 and key < $4
                    order by key limit $5) p) v on true
            order by v.key";

@@ -1,27 +1,25 @@
 //! Runs groups of requests in transactions.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::{FutureExt, future};
 use leasehold_api::Problem;
-use leasehold_types::{CheckedMutation, ClusterId, Fault, MutationKind, with_causes};
+use leasehold_types::{ClusterId, Fault, with_causes};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Error, Row};
 
 use super::connection::{DEFAULT_ACCESS, SETTINGS, Session, begin, number, signed};
 use super::error::{TransactionError, explain};
+use super::plan::{NeededRows, Plan, Skip, Step, StepResult};
 use super::rows::{
     Columns, LockedRows, PageLimits, WHOLE_PAGE, encode_counter, read_metadata, read_page,
 };
 use super::standbys::commit_durably;
 use crate::engine::group::Group;
-use crate::engine::queue::GROUP_BYTES_MAX;
-use crate::rules::{
-    Decision, LowerFloor, Outcome, Page, Prune, PruneResult, Query, Request, check_cluster, end_of,
-};
+use crate::rules::{LowerFloor, Page, Prune, PruneResult, Query, Request, check_cluster, end_of};
 
 /// How many times a request is tried while another transaction holds its resource. All tries
 /// together take one to three seconds.
@@ -32,30 +30,6 @@ pub(super) const BACKOFF: Duration = Duration::from_millis(2);
 pub(super) const TRIES_BETWEEN_WAITS: u32 = 25;
 /// A request also calls [`wait_for_mark`] after it has tried for this long.
 pub(super) const WAIT_AFTER: Duration = Duration::from_millis(100);
-/// A request that writes at most this many bytes always fits in the transaction, so that large
-/// requests cannot delay it.
-const SMALL_BYTES_MAX: u64 = 4 << 10;
-/// Limit on distinct reads in a transaction, because its writes wait for them. Further reads are
-/// not served by this transaction.
-const QUERIES_MAX: usize = 48;
-
-/// A request, and what to read at the end of the transaction if the request is accepted.
-pub(super) type Step<'a> = (&'a Request, Option<&'a Query>);
-
-/// The result of a [`Step`].
-pub(super) struct StepResult {
-    /// The outcome, or why the transaction left the request out.
-    pub(super) outcome: Result<Outcome, Skip>,
-    pub(super) page: Option<Page>,
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Skip {
-    /// Another transaction holds the resource.
-    Busy,
-    /// The transaction was too large already.
-    NoRoom,
-}
 
 /// The fault after [`TRIES_MAX`] tries.
 pub(super) fn busy() -> Fault {
@@ -99,13 +73,14 @@ async fn lock_mark(Session { client, sql, .. }: &Session, resource: &str) -> Res
     Ok(client.execute(&sql.lock_one, &[&resource]).await? == 1)
 }
 
-/// Applies requests in one transaction. Requests with a read must come last. The connection can be
-/// used again, unless the error is [`TransactionError::Lost`].
-pub(super) async fn transact(
+/// Applies requests in one transaction, which locks and reads their rows before it decides.
+/// Requests with a read must come last. The connection can be used again, unless the error is
+/// [`TransactionError::Lost`].
+pub(super) async fn transact<'a>(
     session: &Session,
-    steps: &[Step<'_>],
+    steps: &[Step<'a>],
     limits: PageLimits,
-) -> Result<Vec<StepResult>, TransactionError> {
+) -> Result<Plan<'a>, TransactionError> {
     let done = attempt(session, steps, limits).await;
     if let Err(TransactionError::RolledBack(_)) = done {
         let ended = session.client.batch_execute("rollback").await;
@@ -114,78 +89,28 @@ pub(super) async fn transact(
     done
 }
 
-async fn attempt(
+async fn attempt<'a>(
     session: &Session,
-    steps: &[Step<'_>],
+    steps: &[Step<'a>],
     limits: PageLimits,
-) -> Result<Vec<StepResult>, TransactionError> {
-    let requests = Vec::from_iter(steps.iter().map(|(request, _)| *request));
-    let (mut group, mut skips) = lock(session, &requests).await?;
-    let (mut results, mut queries) = (Vec::new(), Vec::new());
-    for (request, query) in steps {
-        let outcome = match skips.get(request.resource()) {
-            Some(skip) => Err(*skip),
-            None => match group.decide(request)? {
-                Decision::Answer(outcome) => Ok(outcome),
-                Decision::Effect(effect) if has_room(group.bytes, group.growth(&effect)) => {
-                    Ok(group.apply(request, effect))
-                }
-                // Also skips later requests for this resource, to preserve their order.
-                Decision::Effect(_) => {
-                    Err(*skips.entry(request.resource().into()).or_insert(Skip::NoRoom))
-                }
-            },
-        };
-        if matches!(outcome, Ok(Ok(_))) && queries.len() < QUERIES_MAX {
-            queries.extend(query.filter(|query| !queries.contains(query)));
-        }
-        results.push(StepResult { outcome, page: None });
-    }
+) -> Result<Plan<'a>, TransactionError> {
+    let mut plan = lock(session, steps).await?;
     // A store-wide request has a transaction of its own.
-    let is_accepted = matches!(results[..], [StepResult { outcome: Ok(Ok(_)), .. }]);
-    let only = requests.first().copied().filter(|_| is_accepted);
-    if !write_metadata(session, &group, only).await.map_err(not_applied)? {
+    let is_accepted = matches!(plan.results[..], [StepResult { outcome: Ok(Ok(_)), .. }]);
+    let only = steps.first().map(|(request, _)| *request).filter(|_| is_accepted);
+    if !write_metadata(session, &plan.group, only).await.map_err(not_applied)? {
         return Err(TransactionError::RolledBack("conflict with another store".into()));
     }
-    let pages = commit(session, &Columns::of(&group), &queries, limits).await;
-    if !group.records.is_empty() {
-        session.identity.activity.record(group.metadata.resources - group.before.resources);
-    }
-    let pages = pages?;
-    for (result, (_, query)) in results.iter_mut().zip(steps) {
-        let found = queries.iter().zip(&pages).find(|(read, _)| Some(**read) == *query);
-        if let (Ok(Ok(raised)), Some((_, page))) = (&result.outcome, found) {
-            result.page = Some(Page { mark: raised.mark, ..page.clone() });
-        }
-    }
-    Ok(results)
+    let pages = commit(session, &Columns::of(&plan.group), &plan.queries, limits).await;
+    plan.record(&session.identity.activity);
+    plan.set_pages(steps, &pages?);
+    Ok(plan)
 }
 
-fn has_room(bytes: u64, more: u64) -> bool {
-    more <= SMALL_BYTES_MAX || bytes == 0 || bytes + more <= GROUP_BYTES_MAX
-}
-
-/// Begins the transaction, locks the resources, and reads what the rules need. Also returns the
-/// resources that other transactions hold.
-async fn lock(
-    session: &Session,
-    requests: &[&Request],
-) -> Result<(Group<LockedRows>, BTreeMap<String, Skip>), TransactionError> {
-    let (client, sql) = (&session.client, &session.sql);
-    let resources: BTreeSet<_> = requests.iter().map(|request| request.resource()).collect();
-    let resources: Vec<_> = resources.into_iter().filter(|name| !name.is_empty()).collect();
-    let (mut of, mut keys) = (Vec::new(), Vec::new());
-    for request in requests {
-        let Request::Write(write, _) = request else { continue };
-        for CheckedMutation { key, expected_version, kind } in &write.mutations {
-            // Only these mutations depend on the stored value.
-            let is_conditional = expected_version.or(write.unchanged_since).is_some();
-            if is_conditional || matches!(kind, MutationKind::Append(_)) {
-                of.push(request.resource());
-                keys.push(key);
-            }
-        }
-    }
+/// Begins the transaction, locks the resources, reads what the rules need, and decides.
+async fn lock<'a>(session: &Session, steps: &[Step<'a>]) -> Result<Plan<'a>, TransactionError> {
+    let (client, sql, needed) = (&session.client, &session.sql, NeededRows::of(steps));
+    let resources = &needed.resources;
     // The statements are pipelined: sent together and run in order.
     let (begun, marks, state, stats) = future::join4(
         async {
@@ -194,14 +119,9 @@ async fn lock(
                 false => begin(client, DEFAULT_ACCESS).await,
             }
         },
-        client.query(&sql.lock, &[&resources]),
+        client.query(&sql.lock, &[resources]),
         client.query_one(&sql.state, &[]),
-        async {
-            match keys.is_empty() {
-                true => Ok(Vec::new()),
-                false => client.query(&sql.stats, &[&of, &keys]).await,
-            }
-        },
+        read_stats(session, &needed),
     )
     .await;
     let (marks, mut state) = (begun.and(marks).map_err(not_applied)?, state.map_err(not_applied)?);
@@ -222,17 +142,26 @@ async fn lock(
         skips.extend(busy.map(|row| (row.get(0), Skip::Busy)));
         state = again.map_err(not_applied)?;
     }
-    let metadata = read_metadata(&state)?;
     rows.is_restored = state.get("is_restored");
-    if let Some(oldest) = requests.iter().map(|request| request.token()).min()
-        && metadata.highest_prefix_floor.admit(oldest).is_err()
+    if let Some(oldest) = steps.iter().map(|(request, _)| request.token()).min()
+        && read_metadata(&state)?.highest_prefix_floor.admit(oldest).is_err()
     {
-        let floors = client.query(&sql.floors, &[&resources, &signed(oldest.get())]).await;
+        let floors = client.query(&sql.floors, &[resources, &signed(oldest.get())]).await;
         rows.set_floors(&floors.map_err(not_applied)?);
     }
-    // The number of resources is not limited: counting them would take too long, and the store does
-    // not manage the database's disk.
-    Ok((Group::new(rows, metadata, usize::MAX), skips))
+    Ok(Plan::new(steps, state, rows, skips)?)
+}
+
+/// Runs the `stats` statement, if any value is needed.
+pub(super) async fn read_stats(
+    Session { client, sql, .. }: &Session,
+    NeededRows { values: (resources, keys), .. }: &NeededRows<'_>,
+) -> Result<Vec<Row>, Error> {
+    if keys.is_empty() {
+        Ok(Vec::new())
+    } else {
+        client.query(&sql.stats, &[resources, keys]).await
+    }
 }
 
 /// Runs one step of a prune, in its own transaction. After an error, the connection must be closed.
@@ -345,14 +274,13 @@ pub(super) async fn follow_allow_unreplicated(session: &Session) -> Result<(), T
     changed.await.map_err(|error| TransactionError::not_applied(explain(&error)))
 }
 
-/// Writes the rows, reads the pages, and commits.
+/// Writes the rows, reads the pages, and commits. The first poll sends all statements.
 pub(super) async fn commit(
     session: &Session,
     columns: &Columns<'_>,
     queries: &[&Query],
     limits: PageLimits,
 ) -> Result<Vec<Page>, TransactionError> {
-    columns.write_uncommon_changes(session).await.map_err(not_applied)?;
     // The first poll of each future sends its statement, which must come before the commit.
     // `join_all` does not promise to poll many futures at once.
     let mut reads = Vec::from_iter(

@@ -4,18 +4,22 @@
 //! one. So one request cannot block all others.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Instant;
 
 use leasehold_types::Fault;
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
 use super::connection::Connection;
 use super::connector::Connector;
 use super::error::TransactionError;
+use super::guess::transact;
+use super::plan::{Skip, StepResult};
+use super::row_cache::RowCache;
 use super::rows::PageLimits;
 use super::transaction::{
-    BACKOFF, Skip, StepResult, TRIES_BETWEEN_WAITS, TRIES_MAX, WAIT_AFTER, busy, transact,
-    wait_for_mark,
+    BACKOFF, TRIES_BETWEEN_WAITS, TRIES_MAX, WAIT_AFTER, busy, wait_for_mark,
 };
 use crate::engine::health::SlowLog;
 use crate::engine::queue::{GROUP_REQUESTS_MAX, Job, Receiver};
@@ -29,6 +33,7 @@ const SMALL_PAGE: PageLimits = (64, 16 << 10);
 struct Writer {
     connector: Connector,
     connection: Option<Connection>,
+    cache: Arc<Mutex<RowCache>>,
     queue: Receiver,
     /// Each task waits for the high-water mark of a busy resource. It returns the resource, and its
     /// connection if that holds the lock.
@@ -39,9 +44,10 @@ struct Writer {
     spare: Vec<Connection>,
 }
 
-pub(super) fn start(queue: Receiver, connector: Connector) {
+pub(super) fn start(queue: Receiver, connector: Connector, cache: Arc<Mutex<RowCache>>) {
     let (lock_waits, awaited, spare) = Default::default();
-    tokio::spawn(Writer { connector, connection: None, queue, lock_waits, awaited, spare }.run());
+    let writer = Writer { connector, connection: None, cache, queue, lock_waits, awaited, spare };
+    tokio::spawn(writer.run());
 }
 
 impl Writer {
@@ -104,8 +110,8 @@ impl Writer {
         let connection = self.connector.connect(self.connection.take(), true).await?;
         let steps = jobs.iter().map(|job| (&job.request, job.read.as_ref().map(|it| &*it.0)));
         let steps = Vec::from_iter(steps);
-        let done =
-            self.connector.watch(&connection, transact(&connection, &steps, SMALL_PAGE)).await;
+        let work = transact(&connection, &self.cache, &steps, SMALL_PAGE);
+        let done = self.connector.watch(&connection, work).await;
         if !matches!(done, Err(TransactionError::Lost(_))) {
             self.connection = Some(connection);
         }
