@@ -12,7 +12,7 @@ import leasehold.client.Failure.Kind;
  * numbers are those of lease.proto.
  */
 final class Listing {
-  private static final int PAGE_SIZE = 1_000;
+  private static final int PAGE_SIZE = 10_000;
 
   private final ClientContext context;
   private final Supplier<Deadline> deadlines;

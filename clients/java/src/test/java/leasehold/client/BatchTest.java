@@ -38,6 +38,7 @@ class BatchTest {
 
   @AfterEach
   void disconnect() throws Exception {
+    proxy.drops = request -> false;
     client.abandonAll();
     client.close();
     proxy.close();
@@ -52,12 +53,12 @@ class BatchTest {
 
   @Test
   void aSetIsAcquiredAndReleasedWithOneRequestEach(Leasehold other) {
+    allowOneRequest();
     LeaseSet set = client.request(names(300)).ttl(HOUR).acquireAll();
     assertEquals(300, other.list("").size());
+    allowOneRequest();
     set.release();
     assertEquals(List.of(), other.list(""));
-    // A stall of the machine can add a hedged attempt.
-    assertTrue(proxy.count("Batch") + proxy.count("Acquire") + proxy.count("Cancel") < 20);
   }
 
   @Test
@@ -81,6 +82,7 @@ class BatchTest {
   void aLaterGrantIsReleasedBeforeTheWaitForAnEarlierResource(Leasehold other) throws Exception {
     // The node grants all three, but the client sees a refusal of the second.
     var rival = new CompletableFuture<Future<Lease>>();
+    allowOneRequest();
     proxy.edit =
         (connection, response) -> {
           if (!response.contains("\"acquires\"") || rival.isDone()) {
@@ -88,6 +90,7 @@ class BatchTest {
           }
           rival.complete(inThread(other.request("b").waitForever()::acquire));
           await(() -> other.list("b").get(0).queueLength() == 1);
+          proxy.drops = request -> false;
           Json held = new Json().set("code", 10).set("reason", "HELD");
           return Proxy.replaceResults(response, "acquires", Map.of(1, held));
         };
@@ -152,6 +155,12 @@ class BatchTest {
     assertFalse(waiter.isDone());
     held.release();
     assertTrue(waiter.get().token() > held.token());
+  }
+
+  /** Drops all Acquires and Cancels after the next request, and so also hedged attempts. */
+  private void allowOneRequest() {
+    var isUsed = new AtomicBoolean();
+    proxy.drops = request -> request.contains(Service.NODES.path("")) && isUsed.getAndSet(true);
   }
 
   private static List<String> names(int count) {

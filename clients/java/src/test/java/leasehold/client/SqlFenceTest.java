@@ -70,7 +70,7 @@ class SqlFenceTest {
       String denial = "HTTP/1.1 403 \r\ncontent-length: " + DENIAL.length() + "\r\n\r\n" + DENIAL;
       proxy.edit =
           (connection, response) ->
-              response.contains("\"resources\"") && !isDenied.getAndSet(true) ? denial : response;
+              response.contains("/proto") && !isDenied.getAndSet(true) ? denial : response;
 
       assertEquals("a/b/", Database.fence(lease).get(0));
     }
