@@ -23,7 +23,9 @@ pub use per_process::PerProcess;
 pub use reload::{LoadError, Reloadable, redact_if_secret, reloaded_files};
 pub use runtime::{Runtime, Tokio};
 pub use stream::ByteStream;
-pub use tls::certificates::{CertificatesInUse, provider as tls_provider};
+pub use tls::certificates::{
+    CertificatesInUse, provider as tls_provider, server_provider as tls_server_provider,
+};
 pub use tls::config::{BadTls, LoadedTls, TlsFiles, load_server_tls};
 pub use tls::dates::check_ca_replacement;
 pub use tls::flaw::{CertificateFlaw, rustls_cause};

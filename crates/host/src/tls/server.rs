@@ -5,7 +5,8 @@ use std::sync::Arc;
 use leasehold_access::Pattern;
 use leasehold_api::pb::admin::v1::Certificate;
 use leasehold_net::{
-    BadTls, HostsInUse, LoadError, LoadedTls, Reloadable, TlsFiles, load_server_tls, tls_provider,
+    BadTls, HostsInUse, LoadError, LoadedTls, Reloadable, TlsFiles, load_server_tls,
+    tls_server_provider,
 };
 use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
@@ -76,13 +77,15 @@ impl TlsServer {
         let config = load_server_tls(files, hosts.clone(), move |pair, ca| {
             let (certificates, key) =
                 pair.ok_or(BadTls::Missing("the certificate of the server"))?;
-            let builder = ServerConfig::builder_with_provider(tls_provider());
+            let builder = ServerConfig::builder_with_provider(tls_server_provider());
             let builder = builder.with_safe_default_protocol_versions()?;
             let builder = match ca {
                 None => builder.with_no_client_auth(),
                 Some(roots) => {
-                    let check =
-                        WebPkiClientVerifier::builder_with_provider(roots.into(), tls_provider());
+                    let check = WebPkiClientVerifier::builder_with_provider(
+                        roots.into(),
+                        tls_server_provider(),
+                    );
                     let check = match require_client_certificate {
                         true => check,
                         false => check.allow_unauthenticated(),

@@ -4,7 +4,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
-use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
+use tokio_rustls::rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
+use tokio_rustls::rustls::crypto::{CryptoProvider, SupportedKxGroup, ring};
 use webpki::{EndEntityCert, KeyUsage};
 
 /// The certificates of a client or server, with the paths of their files.
@@ -45,10 +46,50 @@ impl CertificatesInUse {
 
 /// The rustls crypto provider. It is always passed explicitly, so that an application with two
 /// providers need not install a process-wide default.
+///
+/// A client sends its first key share for X25519, which the servers prefer.
 pub fn provider() -> Arc<CryptoProvider> {
+    provider_with(&[X25519, SECP256R1, SECP384R1])
+}
+
+/// The provider for a server. It lacks P-384, because rustls would prefer that group. Most clients
+/// send no key share for it, so their handshake would take another round trip.
+pub fn server_provider() -> Arc<CryptoProvider> {
+    provider_with(&[X25519, SECP256R1])
+}
+
+fn provider_with(groups: &[&'static dyn SupportedKxGroup]) -> Arc<CryptoProvider> {
     #[expect(
         deprecated,
         reason = "ring has no post-quantum key exchange, but leases are not long-lived secrets"
     )]
-    Arc::new(ring::default_provider())
+    Arc::new(CryptoProvider { kx_groups: groups.to_vec(), ..ring::default_provider() })
+}
+
+#[cfg(test)]
+mod tests {
+    use rustls_pki_types::PrivateKeyDer;
+    use tokio_rustls::rustls::{ClientConfig, HandshakeKind, RootCertStore, ServerConfig};
+    use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_server_accepts_the_first_key_share_of_a_client_that_also_offers_p_384() {
+        let own = rcgen::generate_simple_self_signed(["node".to_owned()]).unwrap();
+        let key = PrivateKeyDer::try_from(own.signing_key.serialize_der()).unwrap();
+        let server = ServerConfig::builder_with_provider(server_provider());
+        let server = server.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
+        let server = server.with_single_cert(vec![own.cert.der().clone()], key).unwrap();
+        let mut roots = RootCertStore::empty();
+        roots.add(own.cert.der().clone()).unwrap();
+        let client = ClientConfig::builder_with_provider(provider());
+        let client = client.with_safe_default_protocol_versions().unwrap();
+        let client = client.with_root_certificates(roots).with_no_client_auth();
+        let (near, far) = tokio::io::duplex(1 << 16);
+        let connect =
+            TlsConnector::from(Arc::new(client)).connect("node".try_into().unwrap(), near);
+        let (connected, _) = tokio::join!(connect, TlsAcceptor::from(Arc::new(server)).accept(far));
+        assert_eq!(connected.unwrap().get_ref().1.handshake_kind(), Some(HandshakeKind::Full));
+    }
 }
