@@ -1,10 +1,16 @@
 //! Compares the server clocks with the local clock.
+//!
+//! Measuring a rate takes time, so the inspector waits for it only if a clock is *suspect*. A wrong
+//! rate always leaves one of two signs. If a time service corrects the machine's wall clock, the
+//! wall clock and the raw clock advance differently. If not, the wall clock drifts away from those
+//! of the other machines.
 
 use std::time::Duration;
 
-use leasehold_api::pb::admin::v1::DiagnoseRequest;
 use leasehold_api::pb::admin::v1::diagnostics_service_client::DiagnosticsServiceClient;
+use leasehold_api::pb::admin::v1::{DiagnoseRequest, DiagnoseResponse};
 use leasehold_client::ClientConfig;
+use leasehold_clock::Reading;
 use leasehold_net::Channel;
 use serde::Serialize;
 
@@ -14,6 +20,10 @@ const READS: usize = 10;
 const SAMPLING_TIME: Duration = Duration::from_millis(100);
 /// The sliding window for measuring a clock rate. It is short, so that changes show up quickly.
 const SAMPLES_KEPT: Duration = Duration::from_secs(60);
+/// A raw clock is suspect if its rate differs this much from that of its machine's corrected clocks.
+const SUSPECT_PPM: f64 = 150.0;
+/// A wall clock is suspect at this offset. An unsafe drift of 1,000 ppm reaches it within 25 s.
+const SUSPECT_OFFSET_MS: f64 = 25.0;
 
 /// A measured value, with an error of at most `uncertainty`.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
@@ -37,6 +47,8 @@ struct Sample {
     taken: Duration,
     /// Identifies the server's process, because a new connection can reach another machine.
     started_ms: u64,
+    /// Whether the server's wall clock has recently advanced differently from its raw clock.
+    is_corrected: bool,
 }
 
 /// The recent readings of one process, oldest first.
@@ -62,12 +74,21 @@ impl ClockSamples {
                 offset_ms: answer.time_ms as f64 - middle_ms,
                 taken: sent.boot,
                 started_ms: answer.started_ms,
+                is_corrected: is_corrected(&answer),
             });
         }
         let new = samples.into_iter().min_by_key(|sample| sample.round_trip)?;
         self.0.retain(|old| old.started_ms == new.started_ms && began < old.taken + SAMPLES_KEPT);
         self.0.push(new);
         Some(())
+    }
+
+    /// Whether the server's clock shows a sign of a wrong rate.
+    pub(super) fn is_suspect(&self) -> bool {
+        self.0.last().is_some_and(|sample| sample.is_corrected)
+            || self
+                .offset_ms()
+                .is_some_and(|it| it.value.abs() - it.uncertainty > SUSPECT_OFFSET_MS)
     }
 
     /// How far the server's wall clock is ahead, in milliseconds.
@@ -84,6 +105,26 @@ impl ClockSamples {
         let round_trips = (old.round_trip + new.round_trip).as_secs_f64() / 2.0;
         Some(Estimate { value: (remote / own - 1.0) * 1e6, uncertainty: round_trips / own * 1e6 })
     }
+}
+
+/// Also true for a server that reports no earlier reading.
+fn is_corrected(answer: &DiagnoseResponse) -> bool {
+    let raw = Duration::from_nanos(answer.clock_raw_ns.saturating_sub(answer.earlier_clock_raw_ns));
+    let wall = Duration::from_millis(answer.time_ms.saturating_sub(answer.earlier_time_ms));
+    rates_differ(raw, wall, Duration::from_millis(2))
+}
+
+/// Whether a time service has corrected this machine's clock between two readings. If none does, a
+/// wrong rate shows in the offsets of the servers.
+pub(super) fn is_locally_corrected(from: &Reading, to: &Reading) -> bool {
+    let (raw, slewed) =
+        (to.raw.saturating_sub(from.raw), to.monotonic.saturating_sub(from.monotonic));
+    rates_differ(raw, slewed, Duration::from_micros(10))
+}
+
+/// Compares the times that two clocks have counted. `error` covers their reading and rounding.
+fn rates_differ(raw: Duration, corrected: Duration, error: Duration) -> bool {
+    raw.abs_diff(corrected) > error + corrected.mul_f64(SUSPECT_PPM / 1e6)
 }
 
 /// Finds the clocks that differ from another clock by more than `limit` plus the measurement error.

@@ -7,7 +7,7 @@ use leasehold_client::StoreStatus;
 use serde::Serialize;
 
 use super::Inspector;
-use super::clocks::Estimate;
+use super::clocks::{Estimate, is_locally_corrected};
 use super::findings::{Checks, Finding, Severity};
 use super::survey::{Server, newest_report};
 use crate::error::Error;
@@ -82,9 +82,10 @@ pub struct ServerHealth {
 
 impl Inspector {
     /// Runs all checks. Commits a no-op entry through each node, and tests each link. Each step
-    /// waits up to the request timeout. The clock rate estimates become more precise with each
-    /// call, for up to a minute.
+    /// waits up to the request timeout. The first call measures the clock rates only if a clock
+    /// shows a sign of drift. The estimates become more precise with each call, for up to a minute.
     pub async fn health(&self) -> Health {
+        let began = self.admin.config.clock.read();
         let mut servers = self.find_servers(self.admin.timeout()).await;
         let process = |it: &Server| (it.address.clone(), it.answer.started_ms);
         for server in &mut servers {
@@ -97,22 +98,25 @@ impl Inspector {
         // Query the stores first, so that their tokens are not newer than the cluster status.
         join_all(servers.iter_mut().map(|server| self.read_store(server))).await;
         let clocks_run = self.admin.config.runtime.sleep(CLOCK_INTERVAL_MIN);
-        tokio::join!(self.test_members(&mut servers, true), clocks_run);
+        self.test_members(&mut servers, true).await;
         // Test again before reporting a failure, because a single stall or election is normal.
         if servers.iter().any(Server::may_have_stalled) {
             self.test_members(&mut servers, true).await;
         }
-        self.finish_clocks(servers).await
+        self.known.lock().clone_from(&servers);
+        if servers.iter().any(|server| server.clock.is_suspect())
+            || is_locally_corrected(&began, &self.admin.config.clock.read())
+        {
+            clocks_run.await;
+            return self.compare_clocks().await;
+        }
+        self.summarise(&servers)
     }
 
     /// Reads the clocks again, and returns the last [`health`](Self::health) with more precise clock
     /// rates. The other measurements are not repeated.
     pub async fn compare_clocks(&self) -> Health {
-        let servers = self.known.lock().clone();
-        self.finish_clocks(servers).await
-    }
-
-    async fn finish_clocks(&self, mut servers: Vec<Server>) -> Health {
+        let mut servers = self.known.lock().clone();
         join_all(servers.iter_mut().map(|server| self.read_clock(server))).await;
         self.known.lock().clone_from(&servers);
         self.summarise(&servers)

@@ -1417,7 +1417,7 @@ pub struct RecordBackupRequest {}
 pub struct RecordBackupResponse {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DiagnoseRequest {
-    /// Asks only for `clock_raw_ns` and `time_ms`, so that the response comes quickly.
+    /// Asks only for the readings of the clocks, so that the response comes quickly.
     #[prost(bool, tag = "1")]
     pub only_clocks: bool,
 }
@@ -1505,6 +1505,12 @@ pub struct DiagnoseResponse {
     /// Only from a store: whether it has noticed within the last day that its cluster went back.
     #[prost(bool, tag = "26")]
     pub has_cluster_gone_back: bool,
+    /// `clock_raw_ns` one to two minutes ago, or at the start. It is also set with `only_clocks`.
+    #[prost(uint64, tag = "27")]
+    pub earlier_clock_raw_ns: u64,
+    /// `time_ms` at the moment of `earlier_clock_raw_ns`.
+    #[prost(uint64, tag = "28")]
+    pub earlier_time_ms: u64,
 }
 /// The workers that share the slots of a semaphore, as the client libraries' shards do.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -98,6 +98,8 @@ pub struct Monitor {
     kind: DaemonKind,
     /// `CLOCK_BOOTTIME` and the wall-clock time at the start.
     started: (Duration, u64),
+    /// The results of [`read_clocks`] at the start of the last minute and of this one.
+    earlier_clocks: Mutex<[(u64, u64); 2]>,
     requests: Requests,
     pauses: Timer,
     /// The name and the last tick of each thread that `/livez` checks.
@@ -123,6 +125,7 @@ impl Monitor {
     pub fn new(kind: DaemonKind, prefixes: Prefixes, clock: Arc<dyn Clock>) -> Arc<Self> {
         Arc::new(Self {
             started: (clock.read().boot, clock.wall_clock_ms()),
+            earlier_clocks: Mutex::new([read_clocks(&*clock); 2]),
             requests: Requests::new(kind),
             prefixes,
             clock,
@@ -208,6 +211,9 @@ impl Monitor {
     /// a single outlier (coordinated omission).
     fn on_tick(&self, lateness: Duration, tick: u32) {
         if tick == TICKS_PER_MINUTE - 1 {
+            let mut earlier = self.earlier_clocks.lock();
+            *earlier = [earlier[1], read_clocks(&*self.clock)];
+            drop(earlier);
             self.pauses.begin_minute();
             self.daemon().inspect(|daemon| daemon.syncs().begin_minute());
         }
@@ -259,11 +265,15 @@ impl Monitor {
         scrape.gauge("last_backup_timestamp_seconds", help, seconds as f64);
     }
 
-    /// A `Diagnose` response with the daemon's two clock readings.
+    /// A `Diagnose` response with the daemon's current and earlier clock readings.
     pub fn clocks(&self) -> pb::DiagnoseResponse {
-        let clock_raw_ns = self.clock.read().raw.as_nanos() as u64;
-        let (time_ms, started_ms) = (self.clock.wall_clock_ms(), self.started_ms());
-        pb::DiagnoseResponse { clock_raw_ns, time_ms, started_ms, ..Default::default() }
+        self.with_clocks(pb::DiagnoseResponse::default())
+    }
+
+    fn with_clocks(&self, mut report: pb::DiagnoseResponse) -> pb::DiagnoseResponse {
+        (report.earlier_clock_raw_ns, report.earlier_time_ms) = self.earlier_clocks.lock()[0];
+        (report.clock_raw_ns, report.time_ms) = read_clocks(&*self.clock);
+        pb::DiagnoseResponse { started_ms: self.started_ms(), ..report }
     }
 
     /// Fills in the `Diagnose` fields that are common to nodes and stores.
@@ -316,8 +326,12 @@ impl Monitor {
             used: used as u64,
             max: limit.value as u64,
         };
-        let pb::DiagnoseResponse { clock_raw_ns, time_ms, started_ms, .. } = self.clocks();
         let limits = limits.into_iter().map(usage).collect();
-        pb::DiagnoseResponse { clock_raw_ns, time_ms, started_ms, limits, ..report }
+        self.with_clocks(pb::DiagnoseResponse { limits, ..report })
     }
+}
+
+/// `CLOCK_MONOTONIC_RAW` in nanoseconds, and the wall clock in milliseconds.
+fn read_clocks(clock: &dyn Clock) -> (u64, u64) {
+    (clock.read().raw.as_nanos() as u64, clock.wall_clock_ms())
 }

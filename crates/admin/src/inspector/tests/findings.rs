@@ -265,6 +265,22 @@ async fn a_second_check_measures_a_clock_more_precisely_unless_the_server_has_re
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_first_check_measures_the_clock_rates_only_if_a_clock_is_suspect() {
+    let Health { servers, .. } = inspector(healthy()).health().await;
+    assert!(servers.iter().all(|it| it.clock_rate_ppm.is_none() && it.clock_offset_ms.is_some()));
+
+    let mut uncorrected = healthy();
+    (uncorrected[1].drift_ppm, uncorrected[1].is_uncorrected) = (1_100, true);
+    uncorrected[1].diagnosis.time_ms += 66;
+    assert_eq!(findings(&inspector(uncorrected)).await, "Down CLOCK_RATE");
+
+    let mut network = Network::new(healthy());
+    network.servers.lock()[0].latency_ms = 1;
+    network.drift_ppm = 2_000;
+    assert_eq!(findings(&network.inspector(&|_| true)).await, "Warning CLOCK_RATE");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_later_comparison_of_the_clocks_adds_its_findings_and_commits_nothing() {
     let mut servers = healthy();
     (servers[1].drift_ppm, servers[1].latency_ms) = (1_500, 2);

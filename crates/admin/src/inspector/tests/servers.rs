@@ -43,6 +43,8 @@ pub(super) struct FakeServer {
     pub(super) failure: Option<Failure>,
     pub(super) latency_ms: u64,
     pub(super) drift_ppm: i64,
+    /// Whether the wall clock drifts too, because no time service corrects it.
+    pub(super) is_uncorrected: bool,
     pub(super) diagnosis: DiagnoseResponse,
     /// How many of the next calls fail, as behind a load balancer with dead backends.
     pub(super) failing_calls: u32,
@@ -84,7 +86,11 @@ impl FakeServer {
             }
             "DiagnosticsService/Diagnose" => {
                 let ns_per_ms = (1_000_000 + self.drift_ppm) as u64;
-                self.diagnosis.clock_raw_ns = uptime.as_millis() as u64 * ns_per_ms;
+                let raw_ns = uptime.as_millis() as u64 * ns_per_ms;
+                let minute_ms = if self.is_uncorrected { 60 * ns_per_ms / 1_000 } else { 60_000 };
+                self.diagnosis.earlier_clock_raw_ns = raw_ns;
+                self.diagnosis.clock_raw_ns = raw_ns + 60_000 * ns_per_ms;
+                self.diagnosis.earlier_time_ms = self.diagnosis.time_ms - minute_ms;
                 self.diagnosis.encode_to_vec()
             }
             "DiagnosticsService/History" => self.history.encode_to_vec(),
@@ -118,12 +124,14 @@ impl FakeServer {
 #[derive(Clone, Debug)]
 pub(super) struct Network {
     pub(super) servers: Arc<Mutex<Vec<FakeServer>>>,
+    /// The drift of the inspector's raw clock.
+    pub(super) drift_ppm: u32,
     began: Instant,
 }
 
 impl Network {
     pub(super) fn new(servers: Vec<FakeServer>) -> Self {
-        Self { servers: Arc::new(Mutex::new(servers)), began: Instant::now() }
+        Self { servers: Arc::new(Mutex::new(servers)), drift_ppm: 0, began: Instant::now() }
     }
 
     /// An inspector that is given the addresses that `is_listed` accepts.
@@ -188,7 +196,7 @@ impl Connector for Network {
 impl Clock for Network {
     fn read(&self) -> Reading {
         let now = self.began.elapsed();
-        Reading { monotonic: now, raw: now, boot: now }
+        Reading { monotonic: now, raw: now + now * self.drift_ppm / 1_000_000, boot: now }
     }
 
     fn wall_clock_ms(&self) -> u64 {
