@@ -341,6 +341,8 @@ func TestWaitersThatABatchHasQueuedEndAsOthersDo(t *testing.T) {
 					t.Errorf("got %v, want %s", err, want)
 				}
 			})
+			mu.Lock()
+			defer mu.Unlock()
 			if want == "WAIT_OVER" && len(waitEnds) != 2*16 || batches == 0 || polls > 4*16 {
 				t.Errorf("%s: %d claims have made %d batches and %d polls", want, len(waitEnds), batches, polls)
 			}

@@ -216,6 +216,8 @@ func TestAfterAnyFaultsEachWriteIsAppliedInOrderAtMostOnceAndItsResultIsTrue(t *
 			}
 			running.Wait()
 			time.Sleep(time.Minute)
+			store.mu.Lock()
+			defer store.mu.Unlock()
 			if !slices.IsSorted(store.applied) || len(slices.Compact(slices.Clone(store.applied))) != len(store.applied) {
 				t.Errorf("the store has applied %v", store.applied)
 			}
