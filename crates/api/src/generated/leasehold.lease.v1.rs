@@ -917,7 +917,7 @@ pub struct ListRequest {
     pub page_token: ::prost::alloc::string::String,
     /// Lists the claims of this owner, such as "cn:worker" or "anonymous". That needs the `force` permission for the prefix, too.
     /// Each item of the response is then one claim, in `lease`, `queue` or `lock_delays`, so a resource can appear many times. A
-    /// page can be empty although more pages follow.
+    /// page has at most 1,000 claims, and can be empty although more pages follow.
     #[prost(string, tag = "4")]
     pub principal: ::prost::alloc::string::String,
 }
