@@ -18,7 +18,7 @@ type ResourceStatus struct {
 }
 
 // List returns the resources in use whose names start with prefix, in byte order. It needs the "inspect" permission. It
-// reads up to 1,000 resources at a time, so a longer list is not a snapshot.
+// reads up to 10,000 resources at a time, so a longer list is not a snapshot.
 func (c *Client) List(ctx context.Context, prefix string) ([]ResourceStatus, error) {
 	if err := checkText("the prefix", prefix); err != nil {
 		return nil, err

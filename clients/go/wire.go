@@ -38,7 +38,7 @@ const (
 	// A follower names its leader in this response header.
 	leaderHeader = "Leasehold-Leader-Id"
 	// The largest pages that the servers allow.
-	leasePageSize = 1_000
+	leasePageSize = 10_000
 	storePageSize = 1_000
 )
 
