@@ -27,7 +27,6 @@ import java.util.concurrent.ThreadPoolExecutor;
  */
 final class Threads implements Executor {
   private static final long IDLE_SECONDS = 15;
-  private static final long SENTINEL_DELAY = Clock.SECOND / 2;
   private static final long RETRY_DELAY = 50 * Clock.MILLISECOND;
 
   /** A listener or a DNS lookup can block for longer, and cannot be ended. */
@@ -64,12 +63,6 @@ final class Threads implements Executor {
 
   private final ScheduledThreadPoolExecutor timer =
       new ScheduledThreadPoolExecutor(1, named("timer"), new ThreadPoolExecutor.DiscardPolicy());
-
-  /**
-   * When an empty task is due. The timer's thread wakes whenever a new task is the earliest. This
-   * one stays ahead of the timeouts of calls, which are nearly always cancelled.
-   */
-  private volatile long sentinelAt = System.nanoTime();
 
   Threads() {
     timer.setRemoveOnCancelPolicy(true);
@@ -114,10 +107,6 @@ final class Threads implements Executor {
    */
   Future<?> after(long nanos, Runnable task) {
     try {
-      if (nanos >= Clock.SECOND && System.nanoTime() - sentinelAt > 0) {
-        sentinelAt = System.nanoTime() + SENTINEL_DELAY;
-        timer.schedule(() -> {}, SENTINEL_DELAY, NANOSECONDS);
-      }
       return timer.schedule(logFailure("a timer", task), nanos, NANOSECONDS);
     } catch (OutOfMemoryError noThread) {
       return new CompletableFuture<Void>();
