@@ -34,7 +34,7 @@ use crate::accept::request::RequestBody;
 use crate::accept::routes::{Answer, Routes};
 use crate::accept::slot::SlotTable;
 use crate::accept::source::{ConnectionInfo, Remote, new_connection_source};
-use crate::accept::window::{CONNECTION_WINDOW_BYTES, MEMBER_WINDOW_BYTES, stream_window};
+use crate::accept::window::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
 use crate::gzip::{self, Inflater};
 use crate::tls::handshake::handshake;
 use crate::tls::server::TlsServer;
@@ -162,10 +162,6 @@ pub fn serve(
     options: PortOptions,
     shutdown: BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, ()> {
-    let window = match options.members_only {
-        true => MEMBER_WINDOW_BYTES,
-        false => stream_window(options.message_bytes_max),
-    };
     let http = auto::Builder::new(TokioExecutor::new());
     let mut http = if gateway.is_some() { http } else { http.http2_only() };
     // With `writev`, a response is not copied, so its bytes count until they are written.
@@ -173,7 +169,7 @@ pub fn serve(
     http.http2()
         .timer(TokioTimer::new())
         .max_concurrent_streams(u32::try_from(options.streams_per_connection_max).ok())
-        .initial_stream_window_size(window)
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .keep_alive_interval(options.keepalive)
         .keep_alive_timeout(options.keepalive_timeout)

@@ -8,16 +8,12 @@
 //! Out of scope: windows that adapt to the network path, because hyper then also shrinks the window
 //! of the connection.
 
-use leasehold_limits::Limit;
-use leasehold_limits::table::{PORT_BYTES, STORE_MESSAGE_BYTES};
+use leasehold_limits::table::PORT_BYTES;
 
-/// The largest flow-control window of a stream. The largest message for a store arrives in two
-/// round trips. A larger window would let fewer streams that send faster than the store writes fill
-/// the memory of their caller.
-pub const STREAM_WINDOW_BYTES: u32 = STORE_MESSAGE_BYTES.value as u32 / 2;
-
-/// The stream window on the peer port.
-pub(crate) const MEMBER_WINDOW_BYTES: u32 = 1 << 20;
+/// The flow-control window of a stream. The largest value for a store arrives in two round trips,
+/// even as JSON. With a larger window, a few streams of tiny writes that run ahead of the store
+/// would fill the memory of their caller.
+pub const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 
 /// The flow-control window of a connection. It is so large that the port's memory limit always
 /// comes first, for two reasons:
@@ -30,8 +26,3 @@ pub const CONNECTION_WINDOW_BYTES: u32 = 2 * PORT_BYTES.value as u32;
 
 /// The largest window that HTTP/2 allows (RFC 9113, section 6.9.1).
 const _: () = assert!(CONNECTION_WINDOW_BYTES < 1 << 31, "larger than a window may be");
-
-/// The stream window on a client port with this limit for a message.
-pub(crate) fn stream_window(message_bytes_max: Limit) -> u32 {
-    message_bytes_max.value.min(STREAM_WINDOW_BYTES as usize) as u32
-}

@@ -630,7 +630,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
     Attack {
         name: "streams-windows",
         http: HttpCoverage::Never,
-        description: "512 write streams that the store does not read fill their windows of 2 MiB",
+        description: "512 write streams that the store does not read fill their windows of 1 MiB",
         from: Origin::EightAddresses,
         minimum: &[("windows", 150)],
         is_variant: true,

@@ -121,7 +121,7 @@ pub(crate) async fn tiny_frames(target: Target) -> Outcome<()> {
 /// flow control windows with frames of the largest size.
 pub(crate) async fn full_windows(target: Target) -> Outcome<()> {
     // Each five zero bytes encode an empty gRPC message.
-    let window = Bytes::from(vec![0; 2 << 20]);
+    let window = Bytes::from(vec![0; 1 << 20]);
     let attacker = move |target: Target, _| {
         let window = window.clone();
         async move {
