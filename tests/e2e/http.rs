@@ -146,9 +146,11 @@ async fn every_method_returns_a_valid_example_for_a_misspelled_request() {
         let paths = unknown["message"].as_str().unwrap().split_once("POST to ").unwrap().1;
         methods.extend(paths.split(", ").map(|path| (address, path.to_owned())));
     }
-    assert_eq!(methods.len(), 13);
+    assert_eq!(methods.len(), 15);
     // The examples of the store need a live lease.
-    methods.sort_by_key(|(_, path)| path.ends_with("Release") || path.ends_with("Cancel"));
+    let ends_it =
+        |path: &str| ["/Release", "/Cancel", "/Batch"].iter().any(|it| path.ends_with(it));
+    methods.sort_by_key(|(_, path)| ends_it(path));
     for (address, path) in &methods {
         let mut http = HttpConnection::connect(address).await;
         let (status, error) = http.call(path, json!({ "lockdelay": "1s" })).await;

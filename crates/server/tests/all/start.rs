@@ -114,8 +114,8 @@ impl Clock for PanickingClock {
 #[tokio::test]
 async fn a_failed_core_task_stops_the_node_and_is_identified_in_the_error() {
     let mut died = BTreeSet::new();
-    // Startup reads the clock three times, and NodeInfo and Init read it once each.
-    for readings in 5..11 {
+    // Startup reads the clock four times, and NodeInfo and Init read it once each.
+    for readings in 6..12 {
         let directory = tempfile::tempdir().expect("a directory");
         let (config, (client, peer)) = node(&directory.path().join("data")).await;
         let clock = Arc::new(PanickingClock(AtomicI64::new(readings)));
