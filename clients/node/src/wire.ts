@@ -118,8 +118,10 @@ export function decodeFailure(error: WireError, server: string): Failure {
   }
   const mayBeApplied = metadata?.applied !== "no";
   const retryAfter = decodeDuration(error.retryAfter);
-  // A grace period can last for hours, so only an acquire that waits retries it.
-  const isFault = FAULT_CODES.includes(`${code}`) || (!mayBeApplied && retryAfter > 0 && reason !== "GRACE_PERIOD");
+  // A grace period can last for hours, so only an acquire that waits retries it. The result of a write in a batch has no
+  // `retryAfter`.
+  const mayPass = reason === "QUEUE_FULL" || (retryAfter > 0 && reason !== "GRACE_PERIOD");
+  const isFault = FAULT_CODES.includes(`${code}`) || (!mayBeApplied && mayPass);
   const kind = REJECTIONS.includes(reason) ? "rejection" : isFault ? "fault" : "refusal";
   if (kind !== "refusal") message = `${server}: ${message} (${reason})`;
   return { kind, reason, message, mayBeApplied, metadata, retryAfter };

@@ -103,6 +103,18 @@ describe("the store", { concurrency: 4 }, () => {
     assert.match(second.reason.reason, /DATABASE_UNAVAILABLE|OUTCOME_UNKNOWN/);
   });
 
+  test("a write that a batch refuses at a limit of the store is retried", async ({ client }, viaProxy) => {
+    const [proxy, store] = await viaProxy(Store);
+    const data = store.fenced(await client.acquire("a"));
+    const failed = { code: 8, reason: "QUEUE_FULL", metadata: { applied: "no" } };
+    const failLast = ({ results }) => ({ results: [results[0], { failed }] });
+    let faults = 1;
+    proxy.edit = (response) =>
+      response.includes('"results"') && faults-- > 0 ? editJson(response, failLast) : response;
+    await Promise.all([data.append("log", "a"), data.append("log", "b")]);
+    assert.deepEqual([faults < 0, `${(await data.get("log")).value}`], [true, "ab"]);
+  });
+
   test("a write whose response is lost is applied once", async ({ client }, viaProxy) => {
     const [proxy, store] = await viaProxy(Store);
     const lease = await client.acquire("a");
