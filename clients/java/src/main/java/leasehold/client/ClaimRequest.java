@@ -3,6 +3,7 @@ package leasehold.client;
 import static java.lang.Math.max;
 
 import java.security.SecureRandom;
+import java.util.ArrayList;
 import java.util.Base64;
 import java.util.List;
 import java.util.Map;
@@ -20,6 +21,9 @@ final class ClaimRequest {
 
   private static final SecureRandom RANDOM = new SecureRandom();
 
+  /** The result for one claim in the response to a Renew. */
+  private record Renewal(Outcome outcome, Json result) {}
+
   final Call call;
 
   private final Acquisition acquisition;
@@ -33,6 +37,12 @@ final class ClaimRequest {
   private Deadline waitEnd;
 
   private String predecessorId = "";
+
+  /** The next request of the round, or null. */
+  private ClaimRequest successor;
+
+  /** A renewal that {@link #refresh} has not applied yet, or null. */
+  private Renewal renewal;
 
   /** Prepares a try-lock with a new request id. */
   ClaimRequest(Acquisition acquisition, String clusterId, String resource, Deadline deadline) {
@@ -56,6 +66,7 @@ final class ClaimRequest {
   /** Makes the cluster refuse this try-lock unless the other one was granted. */
   void follow(ClaimRequest predecessor) {
     predecessorId = predecessor.key.requestId();
+    predecessor.successor = this;
   }
 
   /** Waits for the grant, and starts its renewals. */
@@ -134,23 +145,42 @@ final class ClaimRequest {
     for (long least = claim.ttl / 2; !claim.isRevoked(); least = claim.noticePeriod) {
       if (claim.validUntil() - now > least) {
         return;
-      } else if (deadline.isOver()) {
+      } else if (renewal == null && deadline.isOver()) {
         break;
+      } else if (renewal == null) {
+        renewWithSuccessors();
       }
-      Json request = new Json().set("requestIds", List.of(claim.requestId));
-      var renew = new Call(context.cluster, claim.clusterId, "Renew", () -> request, deadline);
-      Outcome renewal = acquisition.calls.await(renew).orThrow();
-      Json result = renewal.response().messages("results").stream().findAny().orElseGet(Json::new);
-      Failure failure = Renewer.failureOf(result, renewal.endpoint());
-      Json lease = result.message("claim").message("lease");
+      Renewal latest = renewal;
+      renewal = null;
+      Failure failure = Renewer.failureOf(latest.result, latest.outcome.endpoint());
+      Json lease = latest.result.message("claim").message("lease");
       if (failure != null) {
         throw failure.toException();
       } else if (lease.number("token") != claim.token) {
         break;
       }
-      claim.extend(renewal.sent(), lease);
+      claim.extend(latest.outcome.sent(), lease);
       now = Clock.now();
     }
     throw new LeaseholdException("ENDED", "the grant was revoked or replaced", Map.of());
+  }
+
+  /** The later grants of a round are as old as this one, and could expire while they take turns. */
+  private void renewWithSuccessors() {
+    var granted = new ArrayList<ClaimRequest>();
+    for (var it = this;
+        it != null && it.call.outcome.isDone() && it.isGranted();
+        it = it.successor) {
+      granted.add(it);
+    }
+    List<String> ids = granted.stream().map(it -> it.key.requestId()).toList();
+    Json request = new Json().set("requestIds", ids);
+    var renew = new Call(context.cluster, key.clusterId(), "Renew", () -> request, deadline);
+    Outcome outcome = acquisition.calls.await(renew).orThrow();
+    List<Json> results = outcome.response().messages("results");
+    for (int at = 0; at < granted.size(); at++) {
+      granted.get(at).renewal =
+          new Renewal(outcome, at < results.size() ? results.get(at) : new Json());
+    }
   }
 }

@@ -127,6 +127,20 @@ class BatchTest {
   }
 
   @Test
+  void grantsThatArriveWithLittleTimeLeftShareARenewal() {
+    proxy.edit =
+        (connection, response) ->
+            response.contains("\"acquires\"")
+                ? response.replace("\"validFor\":\"3", "\"validFor\":\"1")
+                : response;
+    LeaseSet set = client.request(names(20)).ttl(HOUR).acquireAll();
+    assertTrue(set.leases().stream().allMatch(lease -> lease.remaining().toMinutes() > 30));
+    // A stall of the machine can add hedged attempts.
+    long renewals = proxy.count("Renew");
+    assertTrue(renewals > 0 && renewals < 10, renewals + " renewals");
+  }
+
+  @Test
   void concurrentCallsShareRequestsAndHaveTheirOwnResults(Leasehold other) throws Exception {
     Lease held = other.request("held").acquire();
     client.get("held");
