@@ -8,6 +8,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"crypto/tls"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -348,4 +349,30 @@ func TestWaitersThatABatchHasQueuedEndAsOthersDo(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestTheCallsOfABatchSeeNoErrorIfTheirBearerTokenIsRotatedDuringTheRequest(t *testing.T) {
+	inFakeTime(t, func(t *testing.T) {
+		dir, locks, isRotated := t.TempDir(), newFakeLocks(t), false
+		locks.before = func(node int, method string, r *http.Request) (*http.Response, error) {
+			if r.Header.Get("Authorization") != "Bearer old" {
+				return nil, nil
+			} else if isRotated {
+				return notAuthenticated(), nil
+			}
+			// The node has accepted the request's headers, so only its items fail.
+			isRotated = true
+			write(t, dir, "token", "new")
+			refuse := func(int, string, *http.Request) (*http.Response, error) { return notAuthenticated(), nil }
+			return script(refuse).unbatched(node, method, r)
+		}
+		config := leasehold.Config{
+			Endpoints: threeNodes[:1], IgnoreEnv: true, TLS: &tls.Config{}, BearerFile: write(t, dir, "token", "old"),
+		}
+		client := connect(t, config.WithTransport(script(locks.serve)))
+		must(t, errorOf(client.AcquireAll(t.Context(), numbered(2), leasehold.Options{})))
+		if locks.expect("", 2); !isRotated {
+			t.Error("no request had the old token")
+		}
+	})
 }

@@ -322,6 +322,10 @@ func (l *link) itemError(sent *wireError) *Error {
 		return newError("OUTCOME_UNKNOWN", "%s sent a result that this client does not know; upgrade the client", l.node)
 	}
 	failure := l.node.serverError(sent)
+	if failure.isUnauthenticated() {
+		// The token was revoked during the request. The retry is refused as a whole, and then post reads the token again.
+		return &Error{Reason: "UNREACHABLE", Message: l.node.quote(failure), isUnsettled: failure.isUnsettled}
+	}
 	if failure.Reason == "NOT_ALLOWED" && l.afterRotation(failure, "") != nil {
 		return failure.asOutage() // The retry has the new certificate.
 	}
