@@ -1,7 +1,7 @@
 //! Tests of values that the "embedded" engine keeps in pieces.
 
 use super::*;
-use crate::engine::redb::storage::{Phases, checkpoint};
+use crate::engine::redb::storage::checkpoint;
 
 #[test]
 fn small_updates_in_or_next_to_large_values_have_low_write_amplification() {
@@ -15,11 +15,14 @@ fn small_updates_in_or_next_to_large_values_have_low_write_amplification() {
         |key| put(&format!("{key}+"), ""),
         |key| delete(&format!("{key}-")),
     ];
+    let write_changed_pages = |store: &Storage| {
+        checkpoint(store.database.read().begin_write().expect("begins")).expect("commits");
+    };
+    write_changed_pages(&store);
     for change in changes {
         let before = backend.traffic();
         apply(&mut store, write("r", 1, 0, keys.each_ref().map(change))).expect("accepted");
-        let txn = store.database.read().begin_write().expect("begins");
-        checkpoint(txn, Phases::One).expect("writes the changed pages");
+        write_changed_pages(&store);
         assert!(backend.traffic() - before < 100_000, "{} bytes", backend.traffic() - before);
     }
 }

@@ -10,7 +10,6 @@ use redb::Database;
 
 use super::*;
 use crate::engine::redb::directory;
-use crate::engine::redb::storage::{Phases, checkpoint};
 use crate::engine::redb::tables::{FORMAT, NUMBERS, number};
 use crate::engine::redb::verify::open_file;
 use crate::store::verify;
@@ -218,7 +217,7 @@ fn open_error_after_damage(spoil: impl Fn(&redb::WriteTransaction)) -> OpenError
     apply(&mut store, write("r", 7, 1, [put("k", "v")])).expect("accepted");
     let txn = store.database.read().begin_write().expect("begins");
     spoil(&txn);
-    checkpoint(txn, Phases::Two).expect("commits");
+    crate::engine::redb::storage::checkpoint(txn).expect("commits");
     store.close().expect("closes");
     open(&backend, &Config::default().redb_options()).expect_err("is damaged")
 }

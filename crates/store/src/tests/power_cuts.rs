@@ -24,7 +24,7 @@ fn script() -> Vec<Vec<Request>> {
             write("r", token - 1, 9, [put("k", "late")]),
         ]);
     }
-    for (token, keys, bytes) in [(20, 9, 10), (21, 1, 200_000), (22, 2, 100_000), (23, 600, 1)] {
+    for (token, keys, bytes) in [(20, 9, 10), (21, 1, 200_000), (22, 2, 270_000), (23, 600, 1)] {
         groups.push(vec![write_keys("r", token, keys, bytes), raise("s", token)]);
     }
     groups.push(vec![write("r", 99, 1, [delete("k"), delete("log")])]);

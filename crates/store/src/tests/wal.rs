@@ -17,54 +17,34 @@ fn small_write(sequence: u64) -> Request {
 }
 
 #[test]
-fn small_commits_need_one_fsync_each_also_when_the_log_is_full() {
+fn small_commits_need_one_fsync_each_and_rarely_a_checkpoint() {
     let (backend, mut store) = new_store();
-    let (syncs, resizes) = (backend.syncs(), backend.resizes());
+    let before = backend.syncs();
     for sequence in 1..=500 {
         apply(&mut store, small_write(sequence)).expect("accepted");
     }
-    let (syncs, resizes) = (backend.syncs() - syncs, backend.resizes() - resizes);
-    assert!((500..=500 + resizes).contains(&syncs), "{syncs} fsyncs, {resizes} resizes");
+    let syncs = backend.syncs() - before;
+    assert!((503..520).contains(&syncs), "{syncs} syncs");
     assert_eq!(contents(&killed(&backend, &options())), contents(&store));
 }
 
 #[test]
-fn a_commit_of_any_size_needs_one_fsync_unless_the_file_grows() {
-    let (backend, mut store) = new_store();
+fn a_commit_that_fits_into_the_log_needs_one_fsync_unless_the_file_grows() {
     // Writes in the commit, keys in a write, and bytes in a value.
-    for (writes, keys, bytes) in
-        [(1, 9, 1), (1, 1, 200 << 10), (1, 1_000, 1), (1, 3, 1_000_000), (64, 9, 1_000)]
-    {
-        let group = (0..writes).map(|it| write_keys(&it.to_string(), 7, keys, bytes));
-        let (group, mut counted) = (Vec::from_iter(group), 0);
-        for _ in 0..6 {
-            let (syncs, resizes) = (backend.syncs(), backend.resizes());
-            assert!(store.apply(&group).expect("the disk is healthy").iter().all(Result::is_ok));
-            if backend.resizes() == resizes {
-                assert_eq!(backend.syncs() - syncs, 1, "{writes} x {keys} x {bytes} bytes");
-                counted += 1;
-            }
-        }
-        assert!(counted > 0, "each commit of {writes} x {keys} x {bytes} bytes resized the file");
+    for (writes, keys, bytes) in [(1, 9, 1), (1, 1, 500 << 10), (1, 500, 1), (32, 9, 1_000)] {
+        let (backend, mut store) = new_store();
+        let group =
+            Vec::from_iter((0..writes).map(|it| write_keys(&it.to_string(), 7, keys, bytes)));
+        let (syncs, resizes) = (backend.syncs(), backend.resizes());
+        assert!(store.apply(&group).expect("the disk is healthy").iter().all(Result::is_ok));
+        let (syncs, resizes) = (backend.syncs() - syncs, backend.resizes() - resizes);
+        assert!(
+            (1..=1 + resizes).contains(&syncs),
+            "{syncs} for {writes} x {keys} x {bytes} bytes"
+        );
+        assert!(backend.live()[..WAL_BYTES].iter().any(|byte| *byte != 0), "the log is empty");
+        assert!(contents(&killed(&backend, &options())) == contents(&store));
     }
-    assert!(contents(&killed(&backend, &options())) == contents(&store));
-}
-
-#[test]
-fn a_corrupt_checkpoint_is_detected_by_a_later_record_or_the_commit_marker() {
-    let (backend, mut store) = new_store();
-    let long = "marked".repeat(40_000);
-    apply(&mut store, write("r", 7, 1, [put("long", &long)])).expect("accepted");
-    let opens = |marker| {
-        let mut image = backend.live();
-        let at = image.windows(6).position(|it| it == b"marked").expect("the value is stored");
-        assert!(at > WAL_BYTES, "the write has bypassed the log");
-        image[at] ^= 1;
-        open_backend(Backend::from_image(image), &options(), marker).is_ok()
-    };
-    assert!(!opens(LastCommit::At { store: store.store_id, commits: store.commits }));
-    apply(&mut store, small_write(2)).expect("accepted");
-    assert!(!opens(LastCommit::None));
 }
 
 #[test]

@@ -10,8 +10,7 @@
 //! high-water mark must never decrease (invariant F1). The marker holds the store's id too, because
 //! the database of another store could be ahead.
 //!
-//! Damage to the last commit loses it, too, because it looks like a torn write. That holds for a
-//! record of the write-ahead log, and for a checkpoint in one phase.
+//! Damage to the end of the write-ahead log loses commits, too, because it looks like a torn write.
 //!
 //! The marker is not synced before responses are sent, because that would cost as much as the
 //! commit. It still survives a crash of the process. The writer syncs it soon afterwards. So lost

@@ -19,7 +19,7 @@ use super::database_file::DatabaseFile;
 use super::directory;
 use super::open_error::OpenError;
 use super::reserve::Reserve;
-use super::storage::{Phases, Storage, checkpoint};
+use super::storage::{Storage, checkpoint};
 use super::tables::{FLOORS, Tables, number, read_number};
 use super::usage::{Creators, Usage};
 use super::verify::{builder, check_last_commit, open_file, recover};
@@ -162,7 +162,7 @@ fn first_transaction(
     raise_floor(tables, options.floor)?;
     let usage = Usage::open(&txn, options.bytes_per_client_max)?;
     let creators = Creators::open(&txn, options.resources_max, options.resources_per_client_max)?;
-    checkpoint(txn, Phases::Two).map(|()| (creators, usage))
+    checkpoint(txn).map(|()| (creators, usage))
 }
 
 /// Raises the stored floor. A smaller setting does not lower it.

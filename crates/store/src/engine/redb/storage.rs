@@ -58,7 +58,6 @@ impl Storage {
         let filled = reading(|| fill(&mut open))?;
         self.may_shrink |= open.has_deleted;
         let (rows, marks_created) = (open.encode(&mut self.wal)?, open.marks_created());
-        let phases = if open.is_store_wide() { Phases::Two } else { Phases::One };
         match open.finish()? {
             None => txn.abort()?,
             Some(commits) => {
@@ -66,7 +65,7 @@ impl Storage {
                     // Appends to the log first, because a published commit is immediately visible
                     // to readers.
                     Some(rows) => self.wal.append(commits, &rows).and_then(|()| publish(txn))?,
-                    None => checkpoint(txn, phases).map(|()| self.wal.clear())?,
+                    None => checkpoint(txn).map(|()| self.wal.clear())?,
                 }
                 self.commits = commits;
                 marks_created.into_iter().for_each(|count| self.activity.record(count));
@@ -85,7 +84,7 @@ impl Storage {
     pub(super) fn compact(&mut self) -> Result<(), StorageFault> {
         let mut database = self.database.write();
         self.backups.cancel_all();
-        checkpoint(database.begin_write()?, Phases::Two)?;
+        checkpoint(database.begin_write()?)?;
         self.wal.clear();
         info!("the disk is full: compacting the database, while requests wait");
         match database.compact(CompactionMode::Balanced) {
@@ -159,20 +158,12 @@ pub(super) fn publish(mut txn: WriteTransaction) -> Result<(), StorageFault> {
     Ok(txn.commit()?)
 }
 
-/// How a [`checkpoint`] commits. Each phase takes one fsync.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Phases {
-    /// For the writes of clients. After a crash, redb decides by checksums whether the last commit
-    /// is complete, as the write-ahead log does for its last record. So damage looks like a torn
-    /// write in both, and a later record or the commit marker reveals it.
-    One,
-    /// For rare commits. Damage never looks like a torn write.
-    Two,
-}
-
-/// Commits durably.
-pub(crate) fn checkpoint(mut txn: WriteTransaction, phases: Phases) -> Result<(), StorageFault> {
+/// Commits durably, in two phases with an fsync each. After a crash, redb decides only by checksums
+/// whether a one-phase commit is complete. So one flipped bit would silently roll back such a
+/// commit. And if its fsync failed, a restart would find it in the page cache, and build on pages
+/// that are not on the disk.
+pub(crate) fn checkpoint(mut txn: WriteTransaction) -> Result<(), StorageFault> {
     txn.set_durability(Durability::Immediate)?;
-    txn.set_two_phase_commit(phases == Phases::Two);
+    txn.set_two_phase_commit(true);
     Ok(txn.commit()?)
 }

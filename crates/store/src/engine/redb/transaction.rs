@@ -3,6 +3,7 @@
 use leasehold_types::{Caller, MutationKind};
 use redb::{ReadableTable, Table, Value as _, WriteTransaction};
 
+use super::database_file::WAL_BYTES;
 use super::prune::{lower_prefix_floors, prune};
 use super::reserve::Reserve;
 use super::restore::restore;
@@ -11,7 +12,7 @@ use super::tables::{
     read_metadata, read_number, rows_of,
 };
 use super::usage::{Creators, Usage};
-use super::wal::{RECORD_BYTES_MAX, Wal};
+use super::wal::Wal;
 use crate::engine::group::{Group, Value};
 use crate::fault::StorageFault;
 use crate::rules::mutations::ValueStat;
@@ -146,7 +147,7 @@ impl<'txn> Transaction<'txn> {
     }
 
     /// Whether the transaction changes more than the marks and values of its requests.
-    pub(super) fn is_store_wide(&self) -> bool {
+    fn is_store_wide(&self) -> bool {
         let Group { before, metadata, .. } = &self.group;
         *metadata != Metadata { resources: metadata.resources, ..before.clone() }
             || self.has_changed_tables
@@ -156,7 +157,7 @@ impl<'txn> Transaction<'txn> {
     /// store-wide changes do.
     pub(super) fn encode(&self, wal: &mut Wal) -> Result<Option<Vec<u8>>, StorageFault> {
         let Group { records, values, writes, bytes, .. } = &self.group;
-        if self.is_full || self.is_store_wide() || *bytes > RECORD_BYTES_MAX as u64 {
+        if self.is_full || self.is_store_wide() || *bytes > WAL_BYTES as u64 {
             return Ok(None);
         }
         let answers = Vec::from_iter(records.values().map(|record| record.answer.to_bytes()));

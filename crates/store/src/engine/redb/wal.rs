@@ -1,8 +1,8 @@
 //! The write-ahead log: makes a small commit durable with one write and one fsync.
 //!
-//! A durable commit of redb writes a dozen scattered pages. So a small commit only appends its rows
-//! to this log, and redb keeps its pages in memory. A *checkpoint* is a durable commit of redb.
-//! After it, the log starts again at its first block.
+//! A durable commit of redb writes a dozen scattered pages, and needs two fsyncs. So a small commit
+//! only appends its rows to this log, and redb keeps its pages in memory. A *checkpoint* is a
+//! durable commit of redb. After it, the log starts again at its first block.
 //!
 //! The log has a fixed size, and is stored before the database in the same file. So it needs no new
 //! disk space, and a file copy always contains both. Each record begins at a block boundary,
@@ -25,9 +25,6 @@ use crate::fault::StorageFault;
 
 const BLOCK_BYTES: usize = 4 << 10;
 const HEADER_BYTES: usize = 16;
-/// A larger commit bypasses the log and becomes a checkpoint, because writing its bytes twice would
-/// save nothing.
-pub(super) const RECORD_BYTES_MAX: usize = 128 << 10;
 /// Limit on the distinct rows that change between two checkpoints. It limits the duration of a
 /// checkpoint, and the disk space that it needs.
 const DIRTY_ROWS_MAX: usize = 512;
@@ -75,9 +72,7 @@ impl Wal {
 
     /// Whether the next commit fits into the log. If not, it must be a checkpoint.
     pub(super) fn has_room(&self, rows: &[u8]) -> bool {
-        rows.len() <= RECORD_BYTES_MAX
-            && self.dirty_rows.len() <= DIRTY_ROWS_MAX
-            && self.end + HEADER_BYTES + rows.len() <= WAL_BYTES
+        self.dirty_rows.len() <= DIRTY_ROWS_MAX && self.end + HEADER_BYTES + rows.len() <= WAL_BYTES
     }
 
     /// Appends a record, and syncs it.
