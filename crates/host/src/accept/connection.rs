@@ -15,6 +15,7 @@ use tokio::time::{Instant, Sleep, sleep};
 use crate::accept::buffers::STALL_TIMEOUT;
 use crate::accept::frames::{FrameCounts, Http2Frames};
 use crate::accept::slot::ConnectionSlot;
+use crate::accept::unread::BACKLOG_PAUSE;
 use crate::accept::work::{FREE_WORK, ROUND_WORK, frame_work};
 
 /// The first bytes of an HTTP/2 connection (RFC 9113, section 3.4). After them, pings show whether
@@ -81,6 +82,8 @@ pub(crate) struct Connection {
     input: Input,
     /// The timeout for a client that reads nothing.
     stalled: Option<Pin<Box<Sleep>>>,
+    /// The pause before the next read, while the connection has a backlog.
+    throttle: Option<Pin<Box<Sleep>>>,
 }
 
 /// Accounts for the CPU work and memory that a client's input causes.
@@ -187,7 +190,15 @@ impl Connection {
             last_turn: Instant::now(),
             charges_frames: !needs_accepted_call,
         };
-        Self { socket, slot, probation, head: HeadTimeout::default(), input, stalled: None }
+        Self {
+            socket,
+            slot,
+            probation,
+            head: HeadTimeout::default(),
+            input,
+            stalled: None,
+            throttle: None,
+        }
     }
 
     fn check_slot(&self, context: &Context<'_>) -> io::Result<()> {
@@ -256,7 +267,16 @@ impl AsyncRead for Connection {
             // `ConnectionSlot::end_turn` wakes this task.
             return Poll::Pending;
         }
-        let Self { socket, input, slot, .. } = &mut *self;
+        let Self { socket, input, slot, throttle, .. } = &mut *self;
+        if slot.progress.frames.must_slow_down(&slot.memory) {
+            ready!(
+                throttle
+                    .get_or_insert_with(|| Box::pin(sleep(BACKLOG_PAUSE)))
+                    .as_mut()
+                    .poll(context)
+            );
+        }
+        *throttle = None;
         let factor = if slot.eviction.is_protected() { PROTECTED_CPU_WEIGHT } else { 1 };
         let ahead =
             if slot.scheduler.is_bursting() { BURST_READ_BYTES } else { factor * READ_BYTES };

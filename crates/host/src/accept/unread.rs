@@ -7,15 +7,28 @@
 //! either. Flow control limits the resulting error: an open request has at most one stream window
 //! of unread payload.
 
+use std::time::Duration;
+
 use parking_lot::Mutex;
 
 use crate::accept::frames::FrameCounts;
-use crate::accept::memory::{Full, MemoryAccount};
+use crate::accept::memory::{CALLER_BYTES, Full, MemoryAccount};
 use crate::accept::window::STREAM_WINDOW_BYTES;
 
 /// The memory of a frame without its payload. It stays charged at the peak number of unread frames,
 /// because the library's table of frames never shrinks.
 const FRAME_BYTES: usize = 256;
+
+/// A connection with more unread payload is a backlog: its client sends faster than the services
+/// read.
+const BACKLOG_BYTES: usize = 64 << 10;
+/// A connection with smaller frames is not slowed down. Its reads are so short that it would miss
+/// its pings.
+const TINY_FRAME_BYTES: usize = 64;
+
+/// The pause between two reads of a connection that [must slow down](UnreadFrames::must_slow_down).
+/// The reads never stop, because a service may need a later frame before it can read on.
+pub(super) const BACKLOG_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Default)]
 pub(crate) struct UnreadFrames(Mutex<Counts>);
@@ -71,6 +84,15 @@ impl UnreadFrames {
         let mut counts = self.0.lock();
         counts.frames = counts.frames.saturating_sub(usize::from(payload > 0));
         counts.refund(payload, memory);
+    }
+
+    /// Whether the connection has a backlog while its caller uses more than half of its memory. The
+    /// windows of many streams can exceed that memory, so TCP must then slow the client down.
+    pub(super) fn must_slow_down(&self, memory: &MemoryAccount) -> bool {
+        memory.caller_bytes() > CALLER_BYTES.value / 2 && {
+            let Counts { payload, frames, .. } = *self.0.lock();
+            payload > BACKLOG_BYTES && payload > frames * TINY_FRAME_BYTES
+        }
     }
 
     pub(super) fn open_body(&self) {

@@ -220,6 +220,27 @@ async fn unread_streams_do_not_block_other_streams_on_their_connection() {
 }
 
 #[tokio::test]
+async fn streams_whose_windows_exceed_the_memory_of_their_caller_are_slowed_down() {
+    const WRITES: usize = 12;
+    let dir = temporary();
+    let store = start(config(&dir)).await;
+    let value = put("k", vec![7; 100_000]);
+    let count_written = async |stream: u64| {
+        let write = Some(write(&format!("r{stream}"), 7, 0, [value.clone()]));
+        let requests = vec![pb::WriteStreamRequest { attempt: 1, write }; WRITES];
+        let answers = store.client.clone().write_stream(tokio_stream::iter(requests)).await?;
+        let answers: Vec<_> = answers.into_inner().collect::<Result<_, _>>().await?;
+        let is_written =
+            |it: &&pb::WriteStreamResponse| matches!(it.result, Some(Answer::Written(_)));
+        Ok::<_, tonic::Status>(answers.iter().filter(is_written).count())
+    };
+    for written in futures_util::future::join_all((0..200).map(count_written)).await {
+        assert_eq!(written.expect("the connection stays open"), WRITES);
+    }
+    store.stop().await.expect("stops");
+}
+
+#[tokio::test]
 async fn shutdown_closes_streams_after_responding_to_accepted_writes() {
     let dir = temporary();
     let mut store = start(config(&dir)).await;
