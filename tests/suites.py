@@ -231,7 +231,7 @@ def timed_suites(seed):
             tools="go",
             needs=(RUST_DRIVER, GO_DRIVER, WHEEL),
         ),
-        Suite("conformance-mutations", "tests/conformance/mutations.py", None, {"planted_bugs_noticed": 93}, tools="go openssl", needs=(GO_DRIVER,)),
+        Suite("conformance-mutations", "tests/conformance/mutations.py", None, {"planted_bugs_noticed": 96}, tools="go openssl", needs=(GO_DRIVER,)),
         Suite("sequence-mutations", "tests/conformance/sequence_mutations.py", None, {"planted_bugs_noticed": 8}, tools="java node", needs=(JARS,)),
         # As on a Mac, `sh` is bash. `grep` fails if the filters match no tests.
         Suite(

@@ -235,11 +235,11 @@ BUGS = [
         "name.lookups == 0 || began.Sub(name.lookupAt) >= lookupHedge",
         "name.nodes == nil",
     ),
-    Bug("round-without-predecessors", 8, 89, "the client has taken", "round.go", "previous = request.RequestID", ""),
+    Bug("round-without-predecessors", 24, 89, "the client has taken", "round.go", "previous = request.RequestID", ""),
     Bug("ignores-leader-hint", 3, 93, "a call to the new leader", "node.go", "l.hint.Store(&leaderID[0])", ""),
     Bug(
         "new-sequence-for-retry",
-        3,
+        25,
         91,
         "was applied 2 times",
         "writer.go",
