@@ -296,6 +296,10 @@ func (m *model) deliver(r *message) {
 	defer func() { r.response <- r.encodeResponse() }()
 	if m.isIgnored(r) {
 		m.reach(true, "a batch outlasts one of its calls")
+		// The model only estimates when a Cancel has timed out. If it has not, the client asks why the claim has ended.
+		if c := r.claims[0]; r.method == "Cancel" && len(r.results) > 0 && r.results[0].endReason != "" {
+			c.mustAsk = true
+		}
 		return
 	}
 	m.log("    <- %v: %v (the network %s)", r, r.results, r.network)
