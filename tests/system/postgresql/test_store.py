@@ -609,6 +609,7 @@ def test_a_frozen_store_does_not_keep_its_locks(primary, cluster, stores):
 
 def test_a_write_without_a_sequence_waits_for_a_locked_resource(primary, cluster, stores):
     with primary.connect() as app:
+        app.execute(LONG_IDLE_TIME)
         fence(app, "locked", cluster.acquire("locked"))
         put = [
             LEASEHOLD,
@@ -630,16 +631,22 @@ def test_a_write_without_a_sequence_waits_for_a_locked_resource(primary, cluster
     assert command.returncode == 0
 
 
+# On a busy machine, these tests keep a transaction idle for longer than the fence allows by default.
+LONG_IDLE_TIME = "set idle_in_transaction_session_timeout = '10min'"
+
+
 def test_an_application_transaction_blocks_only_its_own_resource(primary, cluster, store):
     """`fence` and the store share the token, but not the sequence."""
     refusal = lambda resource, token: reason(lambda: append(store, resource, token, 1, "x"))
     new, early, free = map(cluster.acquire, ["new", "free/early", "free"])
     with ThreadPoolExecutor(30) as threads, primary.connect() as app:
+        app.execute(LONG_IDLE_TIME)
         fence(app, "new", new)
         crowd = [threads.submit(refusal, "new", new) for _ in range(30)]
         assert write_while_pending(crowd, lambda count: append(store, "free/early", early, count, "x")) == ["DATABASE_UNAVAILABLE"] * 30
     append(store, "shared", cluster.acquire("shared"), 1, "")
     with ThreadPoolExecutor() as threads, primary.connect() as app:
+        app.execute(LONG_IDLE_TIME)
         fence(app, "shared", first := cluster.acquire("shared"), 1)
         waiting = [threads.submit(refusal, "shared", first)]
         assert write_while_pending(waiting, lambda count: append(store, "free", free, count, "x")) == ["DATABASE_UNAVAILABLE"]
