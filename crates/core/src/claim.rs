@@ -97,7 +97,7 @@ impl Claim {
     /// dead.
     pub(crate) fn deadline_after_grant(&self, now: LeaseTime) -> LeaseTime {
         let waiting_ms = self.current_ttl().as_ms();
-        let is_fresh = self.deadline.since_ms(now) >= waiting_ms / 2;
+        let is_fresh = self.deadline.since_ms(now) + LeaseTtl::RENEWAL_AGE_MAX_MS >= waiting_ms;
         self.deadline.plus_ms(if is_fresh { self.ttl.as_ms() - waiting_ms } else { 0 })
     }
 

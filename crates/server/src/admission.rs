@@ -22,8 +22,10 @@ use leasehold_limits::{
     FairSemaphore, Limit, NodeLimits, Pool, PoolPermit, Quota, QuotaPermit, Rate,
 };
 use leasehold_raft::{Node, NodeStatus};
-use leasehold_types::{CLUSTER_ID_BYTES_MAX, ClusterId, Fault};
+use leasehold_types::{CLUSTER_ID_BYTES_MAX, ClusterId, Fault, RequestId};
 use tokio_util::sync::CancellationToken;
+
+use crate::waiting::WaitingPermits;
 
 /// The maximum number of concurrent reads. More would only increase their latency.
 const CONCURRENT_READS: usize = 64;
@@ -53,7 +55,7 @@ pub(crate) struct Admission {
     requests: Rate,
     sessions: Pool,
     watches: Quota,
-    waiting_calls: Quota,
+    pub(crate) waiting_calls: WaitingPermits,
     /// Limits the subscriptions to claim events. At the limit, a session continues, but does not
     /// push the events of further claims.
     pub(crate) subscriptions: Quota,
@@ -74,7 +76,7 @@ impl Admission {
             requests: Rate::new(limits.requests_per_second_per_client_max()),
             sessions: Pool::new(limits.sessions_max(), per_client),
             watches: Quota::new(limits.watches_max(), per_client),
-            waiting_calls: Quota::new(limits.waiting_calls_max(), per_client),
+            waiting_calls: WaitingPermits::new(Quota::new(limits.waiting_calls_max(), per_client)),
             subscriptions: Quota::new(limits.subscriptions_max(), limits.subscriptions_max()),
             read_turns: FairSemaphore::new(CONCURRENT_READS, READS_WAITING),
             large_answer_turns: FairSemaphore::new(CONCURRENT_LARGE_RESPONSES, READS_WAITING),
@@ -152,8 +154,12 @@ impl Admission {
         Ok(permit)
     }
 
-    pub(crate) fn permit_waiting(&self, context: &Context) -> Result<QuotaPermit, Fault> {
-        let permit = context.take(&self.waiting_calls, 1)?;
+    pub(crate) fn permit_waiting(
+        &self,
+        context: &Context,
+        request: RequestId,
+    ) -> Result<QuotaPermit, Fault> {
+        let permit = self.waiting_calls.take(self.node.runtime().now(), context, request)?;
         context.call.add_overhead(WAITING_BYTES)?;
         Ok(permit)
     }
@@ -189,6 +195,7 @@ impl Admission {
     /// Each permit limit and its current usage.
     pub(crate) fn usage(&self) -> [(Limit, usize); 4] {
         let Self { watches, waiting_calls, subscriptions, sessions, .. } = self;
-        [watches.usage(), waiting_calls.usage(), subscriptions.usage(), sessions.usage()]
+        let waiting_calls = waiting_calls.usage(self.node.runtime().now());
+        [watches.usage(), waiting_calls, subscriptions.usage(), sessions.usage()]
     }
 }

@@ -104,6 +104,10 @@ impl LeaseTtl {
     #[doc(hidden)]
     pub const WAITING_MAX: Self = Self(30_000);
 
+    /// A waiting claim whose last renewal is older than this has missed one.
+    #[doc(hidden)]
+    pub const RENEWAL_AGE_MAX_MS: u64 = Self::WAITING_MAX.0 as u64 / 2;
+
     /// Checks the bounds.
     #[inline]
     pub fn from_ms(ms: u64) -> Result<Self, BadField> {

@@ -63,12 +63,14 @@ async fn acquire_and_wait(
     request: pb::AcquireRequest,
     timeout: Option<Duration>,
 ) -> Result<pb::AcquireResponse, Problem> {
-    let Accepted { mut claim, at, mut revision, permit, mut guard } =
+    let Accepted { mut claim, at, mut revision, mut guard } =
         submit(pipeline, context, request, timeout).await?;
     if matches!(claim.state, ClaimState::Waiting { .. }) {
         // A call without `wait` has no permit yet, but can reuse the request id of a waiting claim.
-        let permit = permit.map_or_else(|| pipeline.admission.permit_waiting(context), Ok);
-        let _permit = permit.map_err(|full| outcome_unknown(&full))?;
+        if guard.permit.is_none() {
+            let permit = pipeline.admission.permit_waiting(context, claim.request);
+            guard.permit = Some(permit.map_err(|full| outcome_unknown(&full))?);
+        }
         // Boxed, because this future is large and most calls do not need it.
         let grant = Box::pin(wait_for_grant(pipeline, context, claim, at, revision)).await;
         guard.waiter = None;
@@ -84,8 +86,6 @@ struct Accepted<'a> {
     claim: ClaimAnswer,
     at: LeaseTime,
     revision: Revision,
-    /// The permit to wait, if the request has a `wait`.
-    permit: Option<QuotaPermit>,
     guard: DisconnectGuard<'a>,
 }
 
@@ -100,23 +100,26 @@ async fn submit<'a>(
     let Command::Acquire(acquire) = &command else { return Err(unexpected(&command)) };
     let (may_wait, resource) = (!acquire.wait.is_none(), acquire.resource.clone());
     let request = acquire.request;
-    let permit = may_wait.then(|| pipeline.admission.permit_waiting(context)).transpose()?;
+    let permit =
+        may_wait.then(|| pipeline.admission.permit_waiting(context, request)).transpose()?;
     let began = pipeline.node.runtime().now();
     let deadline = timeout.and_then(|it| began.checked_add(it - DEADLINE_TOLERANCE.min(it / 10)));
     let mut guard = DisconnectGuard {
         pipeline,
         context: context.clone(),
         resource,
+        request,
+        permit,
         deadline,
         proposal: None,
         waiter: None,
     };
-    let outcome = guard.commit(request, command).await;
+    let outcome = guard.commit(command).await;
     // The wait for the resource is not part of the call's latency.
     pipeline.monitor.time(&rpcs::ACQUIRE, pipeline.node.runtime().now() - began);
     let Outcome { answer, at, revision, .. } = outcome?;
     let Answer::Claim(claim) = answer else { return Err(unexpected(&answer)) };
-    Ok(Accepted { claim, at, revision, permit, guard })
+    Ok(Accepted { claim, at, revision, guard })
 }
 
 fn response(
@@ -136,6 +139,9 @@ struct DisconnectGuard<'a> {
     pipeline: &'a Pipeline,
     context: Context,
     resource: ResourceName,
+    request: RequestId,
+    /// The permit to wait, if the request has a `wait`.
+    permit: Option<QuotaPermit>,
     /// A call that ends after this time is a finished poll, so another poll probably follows.
     deadline: Option<Instant>,
     /// The call's command, until it has an outcome.
@@ -145,15 +151,15 @@ struct DisconnectGuard<'a> {
 
 impl DisconnectGuard<'_> {
     /// Like [`Pipeline::commit`], but keeps track of the claim.
-    async fn commit(&mut self, request: RequestId, command: Command) -> Result<Outcome, Problem> {
-        let Self { pipeline, context, resource, .. } = self;
+    async fn commit(&mut self, command: Command) -> Result<Outcome, Problem> {
+        let Self { pipeline, context, resource, request, .. } = self;
         let proposal = self.proposal.insert(pipeline.node.propose(context.source(), command)?);
         let outcome = loop {
             tokio::select! {
                 biased;
                 outcome = &mut *proposal => break outcome,
                 () = context.rules_changed() => {
-                    pipeline.block_if_forbidden(context, resource, (request, ANY_REQUEST));
+                    pipeline.block_if_forbidden(context, resource, (*request, ANY_REQUEST));
                 }
             }
         };
@@ -171,9 +177,15 @@ impl Drop for DisconnectGuard<'_> {
             return;
         }
         let node = &self.pipeline.node;
-        let is_poll = self.deadline.is_some_and(|deadline| node.runtime().now() >= deadline);
+        let now = node.runtime().now();
+        let is_poll = self.deadline.is_some_and(|deadline| now >= deadline);
         let pause = is_poll.then(|| {
-            let next_poll = node.runtime().sleep(disconnects::time_for_next_poll(node));
+            let time = disconnects::time_for_next_poll(node);
+            if let Some(permit) = self.permit.take() {
+                let owner = (self.context.caller(), self.request);
+                self.pipeline.admission.waiting_calls.keep(owner, permit, now + time);
+            }
+            let next_poll = node.runtime().sleep(time);
             (next_poll, forbidden(self.context.clone(), self.resource.clone()))
         });
         self.pipeline.disconnects.mark_when(&self.context.call, async move {
@@ -284,7 +296,7 @@ async fn renew_to_full_ttl(
     deadline: LeaseTime,
 ) -> Option<(LeaseTime, bool)> {
     let missing_ms = ttl.as_ms().saturating_sub(deadline.since_ms(grant.at));
-    if ttl <= LeaseTtl::WAITING_MAX || missing_ms <= LeaseTtl::WAITING_MAX.as_ms() / 2 {
+    if ttl <= LeaseTtl::WAITING_MAX || missing_ms <= LeaseTtl::RENEWAL_AGE_MAX_MS {
         return None;
     }
     let (requests, caller) = (vec![grant.request], context.caller());

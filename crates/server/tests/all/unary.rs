@@ -472,6 +472,30 @@ async fn a_waiting_call_above_the_limit_is_refused_as_not_applied() {
 }
 
 #[tokio::test]
+async fn a_new_waiter_cannot_take_the_permit_of_a_claim_between_its_polls() {
+    let cluster = Cluster::start_with(1, |limits| limits.waiting_calls_max = 1).await;
+    let mut client = cluster.lease(0);
+    granted(&mut client, acquire_long("r")).await;
+    let old = acquire_waiting("r");
+    let batch = pb::BatchRequest { cancels: Vec::new(), acquires: vec![old.clone()] };
+    within(client.batch(batch)).await.expect("queued");
+    for _ in 0..3 {
+        // This call would succeed at once, so it holds no permit when the poll arrives.
+        let full = within(client.acquire(acquire_waiting("free"))).await.expect_err("full");
+        assert_eq!(reason(&full), "QUEUE_FULL");
+        eventually("a poll that waits until its deadline", async || {
+            let mut poll = tonic::Request::new(old.clone());
+            poll.set_timeout(Duration::from_millis(500));
+            let ended = cluster.lease(0).acquire(poll).await.expect_err("the resource is held");
+            (ended.code() != tonic::Code::ResourceExhausted).then_some(())
+        })
+        .await;
+    }
+    let is_admitted = async || cluster.lease(0).acquire(acquire_waiting("free")).await.ok();
+    eventually("the permit of a claim that polls no more", is_admitted).await;
+}
+
+#[tokio::test]
 async fn every_invalid_field_is_reported_without_side_effects() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.lease(0);
