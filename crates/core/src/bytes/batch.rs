@@ -111,8 +111,18 @@ struct_layout!(Author { caller, may_hold });
 impl Field for Acquire {
     #[inline(always)]
     fn write(&self, writer: &mut Writer) {
-        let Self { resource, holder, request, ttl, wait, predecessor, terms, .. } = self;
-        let Self { caller, principal, connection, .. } = self;
+        let Self {
+            resource,
+            holder,
+            request,
+            ttl,
+            wait,
+            predecessor,
+            terms,
+            caller,
+            principal,
+            connection,
+        } = self;
         writer.field(resource);
         writer.field(holder);
         writer.field(request);
