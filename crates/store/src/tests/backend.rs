@@ -100,6 +100,15 @@ impl Backend {
         self.0.0.lock().live.clone()
     }
 
+    /// The disk as a new process finds it after a failed fsync. Linux keeps the failed pages in its
+    /// cache, but takes them for clean, so no later fsync writes them.
+    pub(super) fn after_failed_fsync(&self) -> Self {
+        let Disk { live, durable, .. } = &*self.0.0.lock();
+        let mut disk = Disk { live: live.clone(), durable: durable.clone(), ..Disk::default() };
+        disk.durable.resize(live.len(), 0);
+        Self(Arc::new((Mutex::new(disk), Condvar::new())))
+    }
+
     /// The disk after a power cut. Each unsynced change survives, is lost or is torn, at random.
     pub(super) fn after_power_cut(&self, random: &mut Random) -> Self {
         let disk = self.0.0.lock();

@@ -78,6 +78,27 @@ fn a_power_cut_at_any_fsync_keeps_acknowledged_writes_and_commits_stay_atomic() 
     assert!(lost > 0 && kept > 0, "the cuts hit both sides of a commit: {lost} lost, {kept} kept");
 }
 
+#[test]
+fn a_store_that_restarts_after_a_failed_fsync_survives_the_next_power_cut() {
+    let (backend, mut store) = new_store();
+    let opened = backend.syncs();
+    run(&mut store);
+    for at in opened + 1..=backend.syncs() {
+        let (backend, mut store) = new_store();
+        backend.fail_at(at);
+        let (acknowledged, tried) = run(&mut store);
+        let tried = tried.expect("the fsync has failed");
+        let restarted = backend.after_failed_fsync();
+        let mut store = open(&restarted, &options()).expect("opens after the failed fsync");
+        let found = contents(&store);
+        assert!(found == acknowledged.contents() || found == tried.contents(), "sync {at}");
+        apply(&mut store, write("never seen", 200, 1, [put("k", "v")])).expect("it serves");
+        let after = restarted.after_power_cut(&mut Random::new(at));
+        let reopened = open(&after, &options()).unwrap_or_else(|it| panic!("sync {at}: {it}"));
+        assert!(contents(&reopened) == contents(&store), "sync {at}");
+    }
+}
+
 /// A disk with an empty database. A new store gives the database file its final name only in this
 /// state, so no earlier state needs a test.
 fn empty_database() -> Backend {
