@@ -77,6 +77,9 @@ class Application(Process):
             self("rollback")
 
 
+SYNC_MESSAGE = b"S\0\0\0\4"
+
+
 class Relay:
     """A TCP port in front of a server. It counts the round trips."""
 
@@ -98,7 +101,8 @@ class Relay:
     def copy(self, source, target, is_answer):
         with suppress(OSError):
             while data := source.recv(1 << 16):
-                self.round_trips += self.is_answered and not is_answer
+                # node-pg 8.8 writes Flush and Sync separately without waiting, so the answer to the first can overtake the second.
+                self.round_trips += self.is_answered and not is_answer and data != SYNC_MESSAGE
                 self.is_answered = is_answer
                 target.sendall(data)
         with suppress(OSError):
