@@ -42,7 +42,7 @@ func (c *Client) list(ctx context.Context, prefix string, after *node) (listing,
 	var pages []*listPage
 	var decoding sync.WaitGroup
 	defer decoding.Wait()
-	for request := (listRequest{Prefix: prefix, PageSize: leasePageSize}); pages == nil || request.PageToken != ""; {
+	for request := (listRequest{Prefix: prefix, PageSize: pageSize}); pages == nil || request.PageToken != ""; {
 		fetched, err := runWhenReady[encodedPage](ctx, c.cluster, &call{
 			method: "List", deadline: time.Now().Add(c.config.Timeout), after: after,
 			request: func() any { return request },

@@ -118,7 +118,7 @@ func (s *Store) get(ctx context.Context, deadline time.Time, request storeReques
 }
 
 func (s *Store) list(ctx context.Context, deadline time.Time, request storeRequest, prefix string) ([]Entry, error) {
-	request.Prefix, request.PageSize = prefix, storePageSize
+	request.Prefix, request.PageSize = prefix, pageSize
 	var entries []Entry
 	for {
 		page, err := s.send(ctx, &call{method: "List", deadline: deadline}, request)

@@ -37,9 +37,8 @@ const (
 	statusMethod = "/leasehold.lease.v1.ClusterService/Status"
 	// A follower names its leader in this response header.
 	leaderHeader = "Leasehold-Leader-Id"
-	// The largest pages that the servers allow.
-	leasePageSize = 10_000
-	storePageSize = 1_000
+	// The largest page that the servers allow.
+	pageSize = 10_000
 )
 
 // A duration is written in seconds, such as "1.500s".

@@ -7,7 +7,7 @@ use crate::harness::timing::stable_cluster;
 use crate::harness::{Cluster, closed_pipe, text, wire};
 
 /// More than two pages. Their lines do not fit into a pipe.
-const KEYS: usize = 2_500;
+const KEYS: usize = 21_000;
 
 fn key(number: usize) -> String {
     format!("{number:0>200}")
@@ -44,7 +44,7 @@ async fn data_list_prints_each_page_before_it_reads_the_next_and_fails_if_it_is_
     assert_eq!(Vec::from_iter(listed.lines()), Vec::from_iter((0..KEYS).map(key)));
     for format in ["text", "json"] {
         let line = format!("data list r --timeout 3s --output {format}");
-        assert_eq!(lines_until_failure(&mut cluster, &line, Cluster::kill_store), 1_000);
+        assert_eq!(lines_until_failure(&mut cluster, &line, Cluster::kill_store), 10_000);
         cluster.start_store();
         cluster.wait_for_store().await;
     }

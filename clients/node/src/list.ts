@@ -4,7 +4,7 @@ import { type Holder, toHolder } from "./observe.js";
 import type { Answer } from "./transport.js";
 import type { ResourceState } from "./wire.js";
 
-const PAGE_SIZE = 10_000;
+export const PAGE_SIZE = 10_000;
 /** It cannot match inside a string, whose quotes are escaped. */
 const PAGE_TOKEN = /,"nextPageToken":("(?:[^"\\]|\\.)*")/;
 /** The token is near the end of a page. */

@@ -10,6 +10,7 @@ import { LeaseholdError, LeaseLostError, outcomeUnknown, UnavailableError } from
 import { checkGrant, type Grant } from "./grant.js";
 import { heldGrants } from "./held.js";
 import { Lease } from "./lease.js";
+import { PAGE_SIZE } from "./list.js";
 import { NumberedWriter, type WireMutation } from "./numbered.js";
 import { STORE_SERVICE, STORES } from "./service.js";
 import { UnnumberedWriter, type WriteQueue } from "./unnumbered.js";
@@ -106,7 +107,7 @@ export class StoreCalls {
     const entries: Entry[] = [];
     let page: Page = {};
     do {
-      const message = () => ({ ...scope(), prefix, pageSize: 1000, pageToken: page.nextPageToken });
+      const message = () => ({ ...scope(), prefix, pageSize: PAGE_SIZE, pageToken: page.nextPageToken });
       const limit = page.nextPageToken ? deadline.restarted(this.stores.settings.timeout) : deadline;
       page = orThrow((await this.send<Page>("List", message, limit)).outcome).response;
       entries.push(...(page.entries ?? []).map(toEntry));

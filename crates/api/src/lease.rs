@@ -265,7 +265,7 @@ impl TryFrom<pb::ListRequest> for CheckedList {
         let (name, position) = parts.unwrap_or((&page_token, Default::default()));
         let after = checked_page_token(name, ResourceName::new)?;
         let prefix = checked_prefix(prefix, PREFIX_BYTES_MAX)?;
-        let page_size = checked_page_size(page_size, LIST_PAGE_MAX)?;
+        let page_size = checked_page_size(page_size)?;
         Ok(Self { prefix, page_size, after, position })
     }
 }
@@ -299,13 +299,13 @@ pub(crate) fn checked_page_token<T>(
     after.map_err(|bad| BadField::new("page_token", bad.got, allowed))
 }
 
-/// Checks a page size against `max`, which is a multiple of 1,000.
-pub(crate) fn checked_page_size(page_size: u32, max: u32) -> Result<usize, BadField> {
+pub(crate) fn checked_page_size(page_size: u32) -> Result<usize, BadField> {
     match page_size {
         0 => Ok(LIST_PAGE_DEFAULT as usize),
-        size if size <= max => Ok(size as usize),
+        size if size <= LIST_PAGE_MAX => Ok(size as usize),
         size => {
-            let allowed = format!("1 to {},000, or 0 for {LIST_PAGE_DEFAULT}", max / 1_000);
+            let allowed =
+                format!("1 to {},000, or 0 for {LIST_PAGE_DEFAULT}", LIST_PAGE_MAX / 1_000);
             Err(BadField::new("page_size", size.to_string(), allowed))
         }
     }

@@ -10,8 +10,6 @@ use leasehold_types::{
 use crate::lease::{checked_page_size, checked_page_token, checked_prefix};
 use crate::pb::store::v1 as pb;
 
-const LIST_PAGE_MAX: u32 = 1_000;
-
 /// The maximum number of entries in one part of a backup.
 pub const BACKUP_ENTRIES_MAX: usize = 10_000;
 
@@ -142,7 +140,7 @@ impl TryFrom<pb::ListRequest> for CheckedStoreList {
         Ok(Self {
             resource: ResourceName::new(&resource)?,
             prefix: checked_prefix(prefix, KEY_BYTES_MAX)?,
-            page_size: checked_page_size(page_size, LIST_PAGE_MAX)?,
+            page_size: checked_page_size(page_size)?,
             after,
             token: token.map(FencingToken::from_wire).transpose()?,
             cluster_id: ClusterId::parse_optional(&cluster_id)?,

@@ -241,7 +241,7 @@ pub struct ListRequest {
     /// Returns only keys that start with this prefix. At most 1,024 bytes; empty for all keys.
     #[prost(string, tag = "2")]
     pub prefix: ::prost::alloc::string::String,
-    /// Maximum number of entries in one page: 1 to 1,000. 0 means 100. A page also ends at 3 MiB.
+    /// Maximum number of entries in one page: 1 to 10,000. 0 means 100. A page also ends at 3 MiB.
     #[prost(uint32, tag = "3")]
     pub page_size: u32,
     /// `next_page_token` of the previous page. Empty for the first page.

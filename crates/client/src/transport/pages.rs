@@ -4,10 +4,8 @@ use leasehold_types::Fault;
 
 use crate::error::outcome_unknown;
 
-/// The largest page of a store.
-pub(crate) const PAGE_SIZE: u32 = 1_000;
-/// The largest page of a lease node. Each page costs a read barrier.
-pub(crate) const RESOURCES_PER_PAGE: u32 = 10_000;
+/// The largest page that the servers allow.
+pub(crate) const PAGE_SIZE: u32 = 10_000;
 
 /// Moves `page_token` to the next page. Returns false after the last one.
 ///

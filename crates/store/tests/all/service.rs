@@ -134,7 +134,7 @@ fn bad_lists() -> Vec<(&'static str, pb::ListRequest)> {
     vec![
         ("resource", list(&"r".repeat(257))),
         ("prefix", pb::ListRequest { prefix: "p".repeat(1_025), ..list("r") }),
-        ("page_size", pb::ListRequest { page_size: 1_001, ..list("r") }),
+        ("page_size", pb::ListRequest { page_size: 10_001, ..list("r") }),
         ("page_token", pb::ListRequest { page_token: "\n".into(), ..list("r") }),
         ("token", pb::ListRequest { token: Some(0), ..list("r") }),
         ("cluster_id", pb::ListRequest { cluster_id: "c".repeat(257), ..list("r") }),

@@ -120,7 +120,7 @@ fn list(raw: pb::ListRequest) {
     let bad = invalid_fields([
         ("resource", is_text(&raw.resource, 1, 256)),
         ("prefix", raw.prefix.len() <= 1_024),
-        ("page_size", raw.page_size <= 1_000),
+        ("page_size", raw.page_size <= 10_000),
         ("page_token", raw.page_token.is_empty() || is_text(&raw.page_token, 1, 1_024)),
         ("token", raw.token != Some(0)),
         ("cluster_id", is_text(&raw.cluster_id, 0, 256)),
@@ -132,7 +132,7 @@ fn list(raw: pb::ListRequest) {
     let back = pb::ListRequest {
         resource: checked.resource.to_string(),
         prefix: checked.prefix,
-        page_size: u32::try_from(checked.page_size).expect("at most 1,000"),
+        page_size: u32::try_from(checked.page_size).expect("at most 10,000"),
         page_token: checked.after.unwrap_or_default(),
         token: checked.token.map(|token| token.get()),
         cluster_id: cluster_id_to_wire(checked.cluster_id),

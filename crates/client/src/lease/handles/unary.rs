@@ -16,7 +16,7 @@ use crate::error::{Error, outcome_unknown, unreadable};
 use crate::lease::handles::client::Client;
 use crate::lease::session::wire::renewed;
 use crate::transport::identity::Purpose;
-use crate::transport::pages::{RESOURCES_PER_PAGE, next_page};
+use crate::transport::pages::{PAGE_SIZE, next_page};
 
 /// The result of a release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -305,7 +305,7 @@ impl Client {
     ) -> Result<Listing, Error> {
         let request = pb::ListRequest {
             prefix: prefix.to_owned(),
-            page_size: RESOURCES_PER_PAGE,
+            page_size: PAGE_SIZE,
             page_token: page_token.clone(),
             principal: principal.to_owned(),
         };

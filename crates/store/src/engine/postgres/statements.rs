@@ -156,18 +156,19 @@ statements! {
                lateral (select ctid from leasehold.value
                         where resource = d.resource and key = d.key limit 1) as found
              where v.ctid = found.ctid and current_setting('leasehold.may_write') = 'on'";
-    /// Reads a resource's high-water mark and at most $5 keys that are >= $2, > $3 and < $4. Values
-    /// beyond the first $6 bytes are null.
+    /// Reads a resource's high-water mark and at most $5 keys that are >= $2, > $3 and < $4. The
+    /// first value beyond $6 bytes is null, and ends the result.
     read: "select m.token, m.store_sequence, v.key, v.version, v.token,
                   case when v.total > $6 then null when v.appended = 0 then v.bytes
                        else v.bytes || leasehold.read_pieces($1, v.key, v.appended) end
            from (select) as one left join leasehold.mark m on m.resource = $1
            left join lateral (
-             select *, sum(octet_length(key) + octet_length(bytes) + appended)
-                         over (order by key) as total
-             from (select key, version, token, bytes, appended from leasehold.value
+             select *, sum(size) over (order by key) as total
+             from (select key, version, token, bytes, appended,
+                          octet_length(key) + octet_length(bytes) + appended as size
+                   from leasehold.value
                    where resource = $1 and key >= $2 and key > $3 and key < $4
-                   order by key limit $5) p) v on true
+                   order by key limit $5) p) v on v.total - v.size <= $6
            order by v.key";
     /// Changes the cluster from $2 to $1. With $3, the stored cluster does not count.
     set_cluster: "update leasehold.store set cluster_id = $1

@@ -23,8 +23,8 @@
 //!   is sent earlier by that delay, so the time that is left for retries stays the same.
 //! * A granted claim becomes `Held` only when a response shows that at least half of the ttl is
 //!   left. For a pushed grant, the validity counts from the last request that found the claim
-//!   queued. If less is left, the claim is renewed first. If the cause is network delay, the claim is renewed
-//!   only once, because the link may always be this slow.
+//!   queued. If less is left, the claim is renewed first. If the cause is network delay, the claim
+//!   is renewed only once, because the link may always be this slow.
 //! * The application learns that a lease is lost before the Release is sent. The loss is final,
 //!   even if the cluster still has the lease. The client then releases the lease, so that the next
 //!   acquire of this program need not wait for it to expire.

@@ -12,7 +12,8 @@ import leasehold.client.Failure.Kind;
  * numbers are those of lease.proto.
  */
 final class Listing {
-  private static final int PAGE_SIZE = 10_000;
+  /** The largest page that the servers allow. */
+  static final int PAGE_SIZE = 10_000;
 
   private final ClientContext context;
   private final Supplier<Deadline> deadlines;
