@@ -65,12 +65,13 @@ def create_network():
         for device in ("all", "slow"):
             with open(f"/proc/sys/net/ipv4/conf/{device}/{setting}", "w") as file:
                 file.write(str(value))
+    # Jumbo frames, as in a data centre. With loopback's 64 KiB, Linux often keeps the receive window at one packet.
     run(
         "ip",
         "-batch",
         "-",
         input="""link set lo up
-        link set slow mtu 65535 txqueuelen 10000 up
+        link set slow mtu 9000 txqueuelen 10000 up
         route add default dev slow src 127.0.0.1 table 7
         rule add pref 1 iif lo ipproto tcp lookup 7
         rule add pref 2 lookup local
