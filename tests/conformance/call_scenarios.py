@@ -123,12 +123,16 @@ def one_deadline_covers_all_steps_of_a_call(testbed):
     new, driver = testbed.start_driver(timeout=timeout, ENDPOINTS=slow.address), testbed.connected_driver(timeout=timeout, ENDPOINTS=failing.address)
     expired = [driver.acquire(f"expired/{number}", HOUR) for number in range(2)]
     testbed.stays_held(0, *expired)
+    # This set has its first lease when the node falls silent, so that lease's Cancel gets no response.
+    rival = testbed.cluster.acquire("queued/b")
+    queued = driver.send("acquire_all", resources=["queued/a", "queued/b"], ttl=2 * HOUR, wait=timeout)
+    testbed.wait_for_count("queued/b", "queueLength", 1)
 
     # The survey of a new client takes most of the time, and its Acquire gets no response.
     slow.hold(RESPONSES)
     fall_silent_at(slow, "first")
     first = new.start_acquire("first", HOUR)
-    # The second resource of a set gets no response, and neither does the Cancel of the first.
+    # The claims of this set get no response.
     fall_silent_at(failing, "set/b")
     both = driver.send("acquire_all", resources=["set/a", "set/b"], ttl=2 * HOUR, wait=0)
     wait_for(lambda: failing.held, "the Acquire of the second resource")
@@ -139,6 +143,8 @@ def one_deadline_covers_all_steps_of_a_call(testbed):
     for request in first, both, listing:
         request.fails("UNAVAILABLE")
         expect_duration(request, timeout)
+    queued.fails("UNAVAILABLE")
+    expect_duration(queued, 2 * timeout)
 
     # These calls do not wait for the cluster at all.
     cancel = driver.send("cancel", of=cancelled.id)
@@ -150,6 +156,8 @@ def one_deadline_covers_all_steps_of_a_call(testbed):
         expect_duration(request, 0)
     failing.reset()
     failing.hold()
+    testbed.wait_for_count("queued/b", "queueLength", 0)
+    testbed.cluster.release(rival)
     wait_for(lambda: not testbed.cluster.tokens().keys() - {"first"}, "the Cancels in the background")
 
 
