@@ -138,16 +138,17 @@ class Cluster:
     def _start_node(self, stack, directory, name, settings):
         relay = stack.enter_context(closing(Relay()))
         with _ports:
+            metrics_address = f"127.0.0.1:{testkit.free_port()}"
             node = testkit.Daemon(
                 directory,
                 name,
                 "server",
                 (
                     f'cluster_name = "test"\nname = "{name}"\npeer_listen = "127.0.0.1:{testkit.free_port()}"\n'
-                    f'advertise_client_address = "{relay.address}"\n{settings}'
+                    f'advertise_client_address = "{relay.address}"\nmetrics.listen = "{metrics_address}"\n{settings}'
                 ),
             )
-        relay.target = node.address
+        relay.target, node.metrics_address = node.address, metrics_address
         stack.callback(node.start(self.binary).process.kill)
         return node, relay
 
@@ -227,6 +228,14 @@ class Cluster:
         if "code" in answer and answer.get("reason") not in refusals:
             raise Failure(f"the runner's {method} {request} has failed at the store: {answer}")
         return answer
+
+    def usage(self, limit):
+        """How much of this limit the first node uses."""
+        with closing(self._connect(self.nodes[0].metrics_address, None)) as connection:
+            connection.request("GET", "/metrics")
+            lines = connection.getresponse().read().decode().splitlines()
+        [usage] = [line.split()[-1] for line in lines if line.startswith(f'leasehold_limit_used{{limit="{limit}"}}')]
+        return float(usage)
 
     def counter(self, resource):
         """The value of the resource's key `counter` in the store, or 0."""

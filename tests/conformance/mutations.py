@@ -212,7 +212,7 @@ BUGS = [
         " && !c.isPinned && c.leases",
         " && c.service == leaseService && !c.isPinned && c.leases",
     ),
-    Bug("overlaps-polls", 4, 72, "two waiting calls", "call.go", "r.timeout = a.limit + pollGrace", "r.timeout = a.limit; a.limit *= 2"),
+    Bug("overlaps-polls", 4, 72, "s for two waiters to fit", "call.go", "r.timeout = a.limit + pollGrace", "r.timeout = a.limit; a.limit *= 2"),
     Bug("loses-place-silently", 4, 30, "has lost its place", "acquire.go", 'c.warnAboutLostPlace(resource, "its claim has expired")', ""),
     Bug("renewer-stops-at-fault", 17, 82, "notice", "renew.go", "c.cluster.surveySoon()", "c.cluster.stop()"),
     Bug("close-frees-resource", 18, 73, "`close` has ended", "close.go", "case !l.isInUse || l.options.isMembership:", "case true:"),

@@ -84,18 +84,20 @@ def a_waiter_that_is_disconnected_at_its_turn_is_served_at_the_next(testbed):
 # One client gets half of the limit. The limit does not apply to a client that waits on a session.
 @scenario(72, settings="[limits]\nwaiting_calls_max = 4\n")
 def waiters_keep_their_order_at_the_limit_of_waiting_calls_and_a_new_one_fails(testbed):
-    driver, answers = testbed.connected_driver(timeout=SHORT_TIMEOUT), bytearray()
-    testbed.cluster.relays[0].rewrite = lambda data: answers.extend(data) or data
+    driver = testbed.connected_driver(timeout=SHORT_TIMEOUT)
     held, first = wait_behind_rival(testbed, driver, "a")
     second = driver.start_acquire("a", wait=FOREVER)
     testbed.wait_for_count("a", "queueLength", 2)
 
     def polls_fit():
-        answers.clear()
-        time.sleep(TTL / 3 / 1000 + PAUSE)
-        return b"QUEUE_FULL" not in answers
+        end = time.monotonic() + TTL / 3 / 1000 + PAUSE
+        while testbed.cluster.usage("waiting_calls_max") <= 2:
+            if time.monotonic() > end:
+                return True
+            time.sleep(0.05)
+        return False
 
-    # A slow node can make a waiter open a second call, so one round of polls without a refusal is enough.
+    # A slow node can make a waiter open a second call, so one round of polls that fits is enough.
     wait_for(polls_fit, "two waiters to fit into two waiting calls")
     third = driver.start_acquire("a", wait=FOREVER)
     wait_for(lambda: third.answer or testbed.cluster.count("a", "queueLength") == 3, "the third waiter's error, or its claim")

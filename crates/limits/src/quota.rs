@@ -97,6 +97,12 @@ impl Quota {
         };
         Ok(QuotaPermit { counts: counts.clone(), caller, count })
     }
+
+    /// Takes one permit even above the limit. Another limit must bound these permits.
+    pub fn overdraw(&self, caller: Caller) -> QuotaPermit {
+        self.ordinary.lock().add(caller, 1);
+        QuotaPermit { counts: self.ordinary.clone(), caller, count: 1 }
+    }
 }
 
 /// Counts towards a [`Quota`] until it is dropped.

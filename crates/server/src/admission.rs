@@ -5,7 +5,7 @@
 //! `requests_per_second_per_client_max`. Renewals, releases and cancels need no permission and are
 //! not rate-limited, so that a holder can always keep or end its lease. Each session, watch and
 //! waiting call needs a *permit*. At the limit, a new session evicts another one, but a new watch
-//! or waiting call is refused. Expensive work waits in a fair queue for its *turn*.
+//! or waiter is refused. Expensive work waits in a fair queue for its *turn*.
 //!
 //! An admitted request can still fail validation, or find a full queue in its session, in the
 //! proposer, or while waiting for a turn. Connections, memory and message size are limited earlier,
@@ -22,10 +22,8 @@ use leasehold_limits::{
     FairSemaphore, Limit, NodeLimits, Pool, PoolPermit, Quota, QuotaPermit, Rate,
 };
 use leasehold_raft::{Node, NodeStatus};
-use leasehold_types::{CLUSTER_ID_BYTES_MAX, ClusterId, Fault, RequestId};
+use leasehold_types::{CLUSTER_ID_BYTES_MAX, ClusterId, Fault};
 use tokio_util::sync::CancellationToken;
-
-use crate::waiting::WaitingPermits;
 
 /// The maximum number of concurrent reads. More would only increase their latency.
 const CONCURRENT_READS: usize = 64;
@@ -55,7 +53,7 @@ pub(crate) struct Admission {
     requests: Rate,
     sessions: Pool,
     watches: Quota,
-    pub(crate) waiting_calls: WaitingPermits,
+    waiting_calls: Quota,
     /// Limits the subscriptions to claim events. At the limit, a session continues, but does not
     /// push the events of further claims.
     pub(crate) subscriptions: Quota,
@@ -76,7 +74,7 @@ impl Admission {
             requests: Rate::new(limits.requests_per_second_per_client_max()),
             sessions: Pool::new(limits.sessions_max(), per_client),
             watches: Quota::new(limits.watches_max(), per_client),
-            waiting_calls: WaitingPermits::new(Quota::new(limits.waiting_calls_max(), per_client)),
+            waiting_calls: Quota::new(limits.waiting_calls_max(), per_client),
             subscriptions: Quota::new(limits.subscriptions_max(), limits.subscriptions_max()),
             read_turns: FairSemaphore::new(CONCURRENT_READS, READS_WAITING),
             large_answer_turns: FairSemaphore::new(CONCURRENT_LARGE_RESPONSES, READS_WAITING),
@@ -154,14 +152,20 @@ impl Admission {
         Ok(permit)
     }
 
+    /// Allows a claim to join a queue.
+    pub(crate) fn permit_new_waiter(&self, context: &Context) -> Result<QuotaPermit, Fault> {
+        context.take(&self.waiting_calls, 1)
+    }
+
+    /// Allows a call to wait for a queued claim, even without a `permit`. Otherwise new waiters could
+    /// take the claim's place between two of its polls. The port's memory bounds these calls.
     pub(crate) fn permit_waiting(
         &self,
         context: &Context,
-        request: RequestId,
+        permit: Option<QuotaPermit>,
     ) -> Result<QuotaPermit, Fault> {
-        let permit = self.waiting_calls.take(self.node.runtime().now(), context, request)?;
         context.call.add_overhead(WAITING_BYTES)?;
-        Ok(permit)
+        Ok(permit.unwrap_or_else(|| self.waiting_calls.overdraw(context.caller())))
     }
 
     /// Waits until this call may build a large response. Its turn lasts until the response begins.
@@ -195,7 +199,6 @@ impl Admission {
     /// Each permit limit and its current usage.
     pub(crate) fn usage(&self) -> [(Limit, usize); 4] {
         let Self { watches, waiting_calls, subscriptions, sessions, .. } = self;
-        let waiting_calls = waiting_calls.usage(self.node.runtime().now());
-        [watches.usage(), waiting_calls, subscriptions.usage(), sessions.usage()]
+        [watches.usage(), waiting_calls.usage(), subscriptions.usage(), sessions.usage()]
     }
 }

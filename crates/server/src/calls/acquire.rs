@@ -12,7 +12,7 @@ use leasehold_limits::QuotaPermit;
 use leasehold_raft::Proposal;
 use leasehold_types::{
     AccessRefusal, ClaimAnswer, ClaimState, EndReason, Event, EventKind, Fault, LeaseTime,
-    LeaseTtl, Refusal, Renew, RequestId, ResourceName, Revision,
+    LeaseTtl, Refusal, Renew, RequestId, ResourceName, Revision, WaitLimit,
 };
 use tokio::time::Instant;
 
@@ -63,14 +63,11 @@ async fn acquire_and_wait(
     request: pb::AcquireRequest,
     timeout: Option<Duration>,
 ) -> Result<pb::AcquireResponse, Problem> {
-    let Accepted { mut claim, at, mut revision, mut guard } =
+    let Accepted { mut claim, at, mut revision, permit, mut guard } =
         submit(pipeline, context, request, timeout).await?;
     if matches!(claim.state, ClaimState::Waiting { .. }) {
-        // A call without `wait` has no permit yet, but can reuse the request id of a waiting claim.
-        if guard.permit.is_none() {
-            let permit = pipeline.admission.permit_waiting(context, claim.request);
-            guard.permit = Some(permit.map_err(|full| outcome_unknown(&full))?);
-        }
+        let permit = pipeline.admission.permit_waiting(context, permit);
+        let _permit = permit.map_err(|full| outcome_unknown(&full))?;
         // Boxed, because this future is large and most calls do not need it.
         let grant = Box::pin(wait_for_grant(pipeline, context, claim, at, revision)).await;
         guard.waiter = None;
@@ -86,6 +83,8 @@ struct Accepted<'a> {
     claim: ClaimAnswer,
     at: LeaseTime,
     revision: Revision,
+    /// The permit to wait, if the request has a `wait` and the node is below its limit.
+    permit: Option<QuotaPermit>,
     guard: DisconnectGuard<'a>,
 }
 
@@ -96,30 +95,36 @@ async fn submit<'a>(
     request: pb::AcquireRequest,
     timeout: Option<Duration>,
 ) -> Result<Accepted<'a>, Problem> {
-    let (command, _) = pipeline.before_log(context, request)?;
-    let Command::Acquire(acquire) = &command else { return Err(unexpected(&command)) };
+    let (mut command, _) = pipeline.before_log(context, request)?;
+    let Command::Acquire(acquire) = &mut command else { return Err(unexpected(&command)) };
     let (may_wait, resource) = (!acquire.wait.is_none(), acquire.resource.clone());
     let request = acquire.request;
-    let permit =
-        may_wait.then(|| pipeline.admission.permit_waiting(context, request)).transpose()?;
+    let permit = may_wait.then(|| pipeline.admission.permit_new_waiter(context)).transpose();
+    if permit.is_err() {
+        // As a try-lock, the command still finds a queued claim or a free resource.
+        acquire.wait = WaitLimit::NONE;
+    }
     let began = pipeline.node.runtime().now();
     let deadline = timeout.and_then(|it| began.checked_add(it - DEADLINE_TOLERANCE.min(it / 10)));
     let mut guard = DisconnectGuard {
         pipeline,
         context: context.clone(),
         resource,
-        request,
-        permit,
         deadline,
         proposal: None,
         waiter: None,
     };
-    let outcome = guard.commit(command).await;
+    let outcome = guard.commit(request, command).await;
     // The wait for the resource is not part of the call's latency.
     pipeline.monitor.time(&rpcs::ACQUIRE, pipeline.node.runtime().now() - began);
-    let Outcome { answer, at, revision, .. } = outcome?;
+    let (Outcome { answer, at, revision, .. }, permit) = match (outcome, permit) {
+        (Err(Problem::Refusal(Refusal::Held { .. } | Refusal::InLockDelay { .. })), Err(full)) => {
+            return Err(full.into());
+        }
+        (outcome, permit) => (outcome?, permit.unwrap_or(None)),
+    };
     let Answer::Claim(claim) = answer else { return Err(unexpected(&answer)) };
-    Ok(Accepted { claim, at, revision, guard })
+    Ok(Accepted { claim, at, revision, permit, guard })
 }
 
 fn response(
@@ -139,9 +144,6 @@ struct DisconnectGuard<'a> {
     pipeline: &'a Pipeline,
     context: Context,
     resource: ResourceName,
-    request: RequestId,
-    /// The permit to wait, if the request has a `wait`.
-    permit: Option<QuotaPermit>,
     /// A call that ends after this time is a finished poll, so another poll probably follows.
     deadline: Option<Instant>,
     /// The call's command, until it has an outcome.
@@ -151,15 +153,15 @@ struct DisconnectGuard<'a> {
 
 impl DisconnectGuard<'_> {
     /// Like [`Pipeline::commit`], but keeps track of the claim.
-    async fn commit(&mut self, command: Command) -> Result<Outcome, Problem> {
-        let Self { pipeline, context, resource, request, .. } = self;
+    async fn commit(&mut self, request: RequestId, command: Command) -> Result<Outcome, Problem> {
+        let Self { pipeline, context, resource, .. } = self;
         let proposal = self.proposal.insert(pipeline.node.propose(context.source(), command)?);
         let outcome = loop {
             tokio::select! {
                 biased;
                 outcome = &mut *proposal => break outcome,
                 () = context.rules_changed() => {
-                    pipeline.block_if_forbidden(context, resource, (*request, ANY_REQUEST));
+                    pipeline.block_if_forbidden(context, resource, (request, ANY_REQUEST));
                 }
             }
         };
@@ -177,15 +179,9 @@ impl Drop for DisconnectGuard<'_> {
             return;
         }
         let node = &self.pipeline.node;
-        let now = node.runtime().now();
-        let is_poll = self.deadline.is_some_and(|deadline| now >= deadline);
+        let is_poll = self.deadline.is_some_and(|deadline| node.runtime().now() >= deadline);
         let pause = is_poll.then(|| {
-            let time = disconnects::time_for_next_poll(node);
-            if let Some(permit) = self.permit.take() {
-                let owner = (self.context.caller(), self.request);
-                self.pipeline.admission.waiting_calls.keep(owner, permit, now + time);
-            }
-            let next_poll = node.runtime().sleep(time);
+            let next_poll = node.runtime().sleep(disconnects::time_for_next_poll(node));
             (next_poll, forbidden(self.context.clone(), self.resource.clone()))
         });
         self.pipeline.disconnects.mark_when(&self.context.call, async move {

@@ -9,7 +9,6 @@
 
 #[cfg(test)]
 mod model;
-mod permits;
 mod schedule;
 
 use std::time::Duration;
@@ -24,7 +23,6 @@ use leasehold_types::{
 };
 use tokio::sync::{mpsc, oneshot};
 
-pub(crate) use permits::WaitingPermits;
 use schedule::Schedule;
 
 /// Maximum number of claims that are renewed together, with one command for each caller. This is

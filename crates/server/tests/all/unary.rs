@@ -457,42 +457,35 @@ async fn a_waiting_call_above_the_limit_is_refused_as_not_applied() {
     let mut client = cluster.lease(0);
     granted(&mut client, acquire_long("r")).await;
     let mut other = cluster.lease(0);
-    let request = acquire_waiting("r");
-    let retry = pb::AcquireRequest { wait: None, ..request.clone() };
-    let waiting = tokio::spawn(async move { other.acquire(request).await });
+    let waiting = tokio::spawn(async move { other.acquire(acquire_waiting("r")).await });
     wait_for_queue_length(&client, "r", 1).await;
     let full = client.acquire(acquire_waiting("r")).await.expect_err("full");
     assert_eq!((full.code(), reason(&full)), (tonic::Code::ResourceExhausted, "QUEUE_FULL"));
     assert!(problem(&full).surely_not_applied());
-    // A retry without `wait` also fails to get a permit. But its outcome is unknown, because its
-    // claim is already queued.
-    assert_eq!(reason(&within(client.acquire(retry)).await.expect_err("full")), "OUTCOME_UNKNOWN");
     assert_eq!(get(&mut client, "r").await.queue_length, 1);
+    granted(&mut client, acquire_waiting("free")).await;
     waiting.abort();
 }
 
 #[tokio::test]
-async fn a_new_waiter_cannot_take_the_permit_of_a_claim_between_its_polls() {
+async fn a_queued_claim_keeps_its_turn_if_a_new_waiter_fills_the_limit_between_its_polls() {
     let cluster = Cluster::start_with(1, |limits| limits.waiting_calls_max = 1).await;
-    let mut client = cluster.lease(0);
-    granted(&mut client, acquire_long("r")).await;
-    let old = acquire_waiting("r");
+    let (mut client, mut other, mut poller) =
+        (cluster.lease(0), cluster.lease(0), cluster.lease(0));
+    let held = granted(&mut client, acquire_long("r")).await;
+    let old = pb::AcquireRequest { holder: "old".into(), ..acquire_waiting("r") };
     let batch = pb::BatchRequest { cancels: Vec::new(), acquires: vec![old.clone()] };
     within(client.batch(batch)).await.expect("queued");
-    for _ in 0..3 {
-        // This call would succeed at once, so it holds no permit when the poll arrives.
-        let full = within(client.acquire(acquire_waiting("free"))).await.expect_err("full");
-        assert_eq!(reason(&full), "QUEUE_FULL");
-        eventually("a poll that waits until its deadline", async || {
-            let mut poll = tonic::Request::new(old.clone());
-            poll.set_timeout(Duration::from_millis(500));
-            let ended = cluster.lease(0).acquire(poll).await.expect_err("the resource is held");
-            (ended.code() != tonic::Code::ResourceExhausted).then_some(())
-        })
-        .await;
-    }
-    let is_admitted = async || cluster.lease(0).acquire(acquire_waiting("free")).await.ok();
-    eventually("the permit of a claim that polls no more", is_admitted).await;
+    let new = tokio::spawn(async move { granted(&mut other, acquire_waiting("r")).await });
+    wait_for_queue_length(&client, "r", 2).await;
+    wait_for_disconnected(&client, "r", &["old"]).await;
+    let poll = tokio::spawn(async move { granted(&mut poller, old).await });
+    wait_for_disconnected(&client, "r", &[]).await;
+    release(&mut client, &held).await;
+    let first = within(poll).await.expect("granted");
+    assert!(!new.is_finished());
+    release(&mut client, &first).await;
+    assert!(within(new).await.expect("granted").token > first.token);
 }
 
 #[tokio::test]
