@@ -72,7 +72,12 @@ final class StoreCalls {
     do {
       String token = next;
       Supplier<Json> request =
-          () -> scope.get().set("prefix", prefix).set("pageSize", Listing.PAGE_SIZE).set("pageToken", token);
+          () ->
+              scope
+                  .get()
+                  .set("prefix", prefix)
+                  .set("pageSize", Listing.PAGE_SIZE)
+                  .set("pageToken", token);
       Json page = read("List", request, token.isEmpty() ? deadline : new Deadline(timeout), runner);
       page.messages("entries").forEach(entry -> entries.add(Results.entry(entry)));
       next = page.text("nextPageToken");
