@@ -10,6 +10,7 @@
 
 mod backups;
 pub(crate) mod commit_marker;
+mod creators;
 pub(crate) mod database_file;
 pub(crate) mod directory;
 pub(crate) mod open;
@@ -21,7 +22,6 @@ pub(crate) mod snapshot;
 pub(crate) mod storage;
 pub(crate) mod tables;
 mod transaction;
-mod usage;
 pub(crate) mod verify;
 mod wal;
 mod writer;

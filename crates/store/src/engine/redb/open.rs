@@ -15,13 +15,13 @@ use tracing::warn;
 
 use super::backups::Backups;
 use super::commit_marker::{CommitMarker, LastCommit};
+use super::creators::{Creators, Usage};
 use super::database_file::DatabaseFile;
 use super::directory;
 use super::open_error::OpenError;
 use super::reserve::Reserve;
 use super::storage::{Storage, checkpoint};
 use super::tables::{FLOORS, Tables, number, read_number};
-use super::usage::{Creators, Usage};
 use super::verify::{builder, check_last_commit, open_file, recover};
 use super::wal::Wal;
 use crate::fault::StorageFault;

@@ -5,8 +5,8 @@ use std::ops::Bound::{Excluded, Included};
 use leasehold_fence::Floor;
 use redb::ReadableTable;
 
+use super::creators::Creators;
 use super::tables::{FLOORS, Tables, read_prefix_floor, rows_of};
-use super::usage::Creators;
 use crate::engine::group::Group;
 use crate::fault::StorageFault;
 use crate::rules::{LowerFloor, Prune, PruneResult, end_of};

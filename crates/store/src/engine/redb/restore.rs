@@ -2,8 +2,8 @@
 
 use redb::{ReadableTable, ReadableTableMetadata};
 
+use super::creators::Creators;
 use super::tables::{Tables, number, read_number};
-use super::usage::Creators;
 use crate::engine::group::{Group, Value};
 use crate::fault::StorageFault;
 use crate::rules::answer::StoredAnswer;

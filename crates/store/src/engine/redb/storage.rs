@@ -10,10 +10,10 @@ use tracing::{info, warn};
 
 use super::backups::Backups;
 use super::commit_marker::CommitMarker;
+use super::creators::{Creators, Usage};
 use super::database_file::reading;
 use super::reserve::Reserve;
 use super::transaction::Transaction;
-use super::usage::{Creators, Usage};
 use super::wal::Wal;
 use crate::engine::activity::Activity;
 use crate::fault::StorageFault;

@@ -3,6 +3,7 @@
 use leasehold_types::{Caller, MutationKind};
 use redb::{ReadableTable, Table, Value as _, WriteTransaction};
 
+use super::creators::{Creators, Usage};
 use super::database_file::WAL_BYTES;
 use super::prune::{lower_prefix_floors, prune};
 use super::reserve::Reserve;
@@ -11,7 +12,6 @@ use super::tables::{
     MarkRow, OWNERS, OwnerRow, Tables, ValueKey, ValueRow, decode_record, name, number,
     read_metadata, read_number, rows_of,
 };
-use super::usage::{Creators, Usage};
 use super::wal::Wal;
 use crate::engine::group::{Group, Value};
 use crate::fault::StorageFault;
