@@ -9,10 +9,11 @@ use rustls_pki_types::CertificateDer;
 use webpki::EndEntityCert;
 
 use crate::certificate::CertificateFields;
+use crate::namespace::{Template, split_label};
 
 /// A client's authenticated identity, prefixed with its source: `uri:spiffe://corp/billing/w7`,
-/// `dns:worker-7` or `cn:worker` from a certificate, `bearer:ci` from a bearer token, or
-/// `anonymous`.
+/// `dns:worker-7` or `cn:worker` from a certificate, `bearer:ci` from a bearer token,
+/// `jwt:ISSUER:SUBJECT` from the token of an issuer, or `anonymous`.
 ///
 /// The source is part of the name. So a certificate with the common name `bearer:ci` is
 /// `cn:bearer:ci`, and cannot impersonate a bearer token.
@@ -23,12 +24,17 @@ pub struct Principal(Option<Arc<Identity>>);
 struct Identity {
     name: PrincipalName,
     caller: Caller,
+    team: Caller,
+    /// Each has the form `group:ISSUER:NAME`.
+    groups: Vec<String>,
 }
 
 const ANONYMOUS: &str = "anonymous";
-const SOURCES: [&str; 4] = ["uri:", "dns:", "cn:", "bearer:"];
+const SOURCES: [&str; 6] = ["uri:", "dns:", "cn:", "bearer:", "jwt:", GROUP];
+const GROUP: &str = "group:";
 const ALLOWED: &str = "\"anonymous\", or a name with its source, such as \
-                       \"uri:spiffe://corp/w7\", \"dns:w7\", \"cn:w7\" or \"bearer:ci\"";
+                       \"uri:spiffe://corp/w7\", \"dns:w7\", \"cn:w7\", \"bearer:ci\" or \
+                       \"jwt:ISSUER:SUBJECT\"";
 
 /// Why no principal can be derived from a certificate.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -66,14 +72,19 @@ impl Principal {
     /// # Errors
     /// [`BadField`] if the name has no known source, is too long, or has invisible characters.
     pub fn new(name: &str) -> Result<Self, BadField> {
+        Self::with_groups(name, Vec::new())
+    }
+
+    /// Like [`Self::new`], for a member of groups such as `group:corp:billing`.
+    pub fn with_groups(name: &str, groups: Vec<String>) -> Result<Self, BadField> {
         if name == ANONYMOUS {
             return Ok(Self::ANONYMOUS);
+        } else if name.starts_with(GROUP) {
+            return Err(BadField::new("principal", "a group", ALLOWED));
         }
         check_source(name)?;
-        let hash = digest(&SHA256, name.as_bytes());
-        let first = hash.as_ref().first_chunk().expect("SHA-256 has 32 bytes");
-        let caller = Caller::principal(u64::from_be_bytes(*first));
-        Ok(Self(Some(Arc::new(Identity { name: PrincipalName::new(name)?, caller }))))
+        let (caller, team) = (caller_of(name), caller_of(team_of(name).unwrap_or(name)));
+        Ok(Self(Some(Arc::new(Identity { name: PrincipalName::new(name)?, caller, team, groups }))))
     }
 
     /// The full name, including a source prefix such as `dns:`.
@@ -86,11 +97,29 @@ impl Principal {
         self.0.as_ref().map(|named| named.name.clone()).unwrap_or_default()
     }
 
-    /// The numeric id of this principal, for limits and for the ownership of leases. `None` for
-    /// anonymous clients.
+    /// The numeric id of this principal, for the ownership of leases. `None` for anonymous clients.
     pub fn caller(&self) -> Option<Caller> {
         self.0.as_ref().map(|named| named.caller)
     }
+
+    /// The id for limits and fair queues: that of [`team_of`], or else [`Self::caller`].
+    pub fn team(&self) -> Option<Caller> {
+        self.0.as_ref().map(|named| named.team)
+    }
+}
+
+fn caller_of(name: &str) -> Caller {
+    let hash = digest(&SHA256, name.as_bytes());
+    let first = hash.as_ref().first_chunk().expect("SHA-256 has 32 bytes");
+    Caller::principal(u64::from_be_bytes(*first))
+}
+
+/// For a service account of Kubernetes: its name up to and including the namespace. All accounts of
+/// a namespace share their limits, because its team can create any number of them.
+pub fn team_of(principal: &str) -> Option<&str> {
+    let (_issuer, subject) = principal.strip_prefix("jwt:")?.split_once(':')?;
+    let (_namespace, account) = subject.strip_prefix("system:serviceaccount:")?.split_once(':')?;
+    principal.strip_suffix(account)
 }
 
 impl fmt::Display for Principal {
@@ -110,11 +139,11 @@ fn check_source(name: &str) -> Result<(), BadField> {
 
 /// Matches one principal, or all principals with a given prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Pattern(String);
+pub struct Pattern(pub(crate) Template);
 
 impl Pattern {
     /// Parses a pattern: a name with its source, which may end with `*`. `*` alone matches all
-    /// authenticated clients.
+    /// authenticated clients. `group:ISSUER:NAME` matches the members of a group.
     pub fn new(text: &str) -> Result<Self, BadField> {
         if text != "*" && text != ANONYMOUS {
             check_source(text)?;
@@ -132,20 +161,54 @@ impl Pattern {
                 return bad("one principal; put each into quotes of its own");
             }
         }
-        Ok(Self(text.to_owned()))
+        Template::of_principal(text).map(Self)
     }
 
     /// The pattern as it is written in a file.
     pub fn as_str(&self) -> &str {
-        &self.0
+        self.0.as_str()
     }
 
     /// Whether the pattern matches this principal.
     pub fn matches(&self, principal: &Principal) -> bool {
-        match self.0.strip_suffix('*') {
-            Some(start) => principal.0.is_some() && principal.as_str().starts_with(start),
-            None => principal.as_str() == self.0,
-        }
+        self.labels(principal).next().is_some()
+    }
+
+    /// Whether the pattern matches a principal with this name, regardless of its groups. The
+    /// empty name is anonymous.
+    pub fn matches_name(&self, name: &str) -> bool {
+        self.label(if name.is_empty() { ANONYMOUS } else { name }).is_some()
+    }
+
+    /// Whether the pattern is for the members of groups.
+    pub fn is_group(&self) -> bool {
+        self.as_str().starts_with(GROUP)
+    }
+
+    /// The name of the issuer whose tokens the pattern is for.
+    pub(crate) fn issuer(&self) -> Option<&str> {
+        let rest = ["jwt:", GROUP].iter().find_map(|it| self.as_str().strip_prefix(it))?;
+        rest.split(':').next().filter(|_| rest != "*")
+    }
+
+    /// One item for each match: the value of `{namespace}`, or "" without that placeholder.
+    pub(crate) fn labels<'a>(&self, principal: &'a Principal) -> impl Iterator<Item = &'a str> {
+        let is_group = self.is_group();
+        let groups = principal.0.iter().filter(move |_| is_group).flat_map(|it| &it.groups);
+        let names = groups.map(String::as_str).chain((!is_group).then(|| principal.as_str()));
+        names.filter_map(|name| self.label(name))
+    }
+
+    fn label<'a>(&self, name: &'a str) -> Option<&'a str> {
+        let (pattern, (label, rest)) = match self.0.around() {
+            Some((before, after)) => (after, split_label(name.strip_prefix(before)?)?),
+            None => (self.as_str(), ("", name)),
+        };
+        let is_match = match pattern.strip_suffix('*') {
+            Some(start) => name != ANONYMOUS && rest.starts_with(start),
+            None => rest == pattern,
+        };
+        is_match.then_some(label)
     }
 }
 

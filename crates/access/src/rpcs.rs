@@ -114,5 +114,6 @@ rpcs! {
         STORE_RESET_MARK = "ResetMark" Server(Admin);
         STORE_LOWER_FLOOR = "LowerFloor" Server(Admin);
         STORE_PRUNE = "Prune" Prefix(Prune);
+        STORE_USAGE = "Usage" Prefix(Inspect);
     }
 }

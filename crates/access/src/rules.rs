@@ -1,25 +1,30 @@
 //! The access file: who may do what.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 use leasehold_types::{BadField, ResourceName, from_hex};
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 
 use crate::bad_toml::{BadToml, from_toml};
+use crate::issuer::{Issuer, RawIssuer};
+use crate::namespace::Template;
 use crate::permission::{Permission, Scope};
 use crate::principal::{Pattern, Principal};
+use crate::quota::{Quota, RawQuota, quotas_of};
 
 /// The rules of an access file. Access is denied unless a rule allows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rules {
     rules: Vec<Rule>,
     bearers: Vec<(BearerHash, Principal)>,
+    issuers: Vec<Issuer>,
+    quotas: Vec<(Template, u64)>,
     digest: String,
 }
 
 /// The SHA-256 of a bearer token. The servers do not keep the token itself.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct BearerHash([u8; 32]);
 
 impl BearerHash {
@@ -35,15 +40,56 @@ pub struct Rule {
     /// The rule's 1-based position in the file.
     pub number: usize,
     principals: Vec<Pattern>,
-    resources: Vec<String>,
+    resources: Vec<Template>,
     may: Vec<Permission>,
 }
 
 impl Rule {
+    fn new(raw: RawRule, number: usize, issuers: &[Issuer]) -> Result<Self, BadField> {
+        let RawRule { principals, resources, may } = raw;
+        let resources = resources.iter().map(|text| resource_pattern("resources", text));
+        let resources: Vec<_> = resources.collect::<Result<_, _>>()?;
+        let principals = principals.iter().map(|text| Pattern::new(text));
+        let principals: Vec<_> = principals.collect::<Result<_, _>>()?;
+        let has_placeholder = resources.iter().any(|it| it.around().is_some());
+        for pattern in &principals {
+            let bad =
+                |allowed| BadField::new("principal", format!("{:?}", pattern.as_str()), allowed);
+            if has_placeholder && pattern.0.around().is_none() {
+                return Err(bad("a pattern with `{namespace}`, because a resource has it"));
+            } else if pattern.issuer().is_some_and(|name| issuers.iter().all(|it| it.name != name))
+            {
+                return Err(bad("the `name` of an [[issuer]] after the source, and then a `:`"));
+            }
+        }
+        Ok(Self { number, principals, resources, may })
+    }
+
+    /// The values of `{namespace}` with which the rule matches the principal.
+    fn labels<'a>(&self, principal: &'a Principal) -> impl Iterator<Item = &'a str> {
+        self.principals.iter().flat_map(|pattern| pattern.labels(principal))
+    }
+
+    fn allows(&self, principal: &Principal, permission: Permission, scope: Scope<'_>) -> bool {
+        let is_named = || self.labels(principal).next().is_some();
+        if scope == Scope::AnyPermission {
+            return is_named();
+        }
+        self.resources_of(permission).any(|resources| match (resources.around(), scope) {
+            (None, _) | (_, Scope::AnyResource) => {
+                scope.is_within(resources.as_str()) && is_named()
+            }
+            (Some(_), _) => resources
+                .cover(scope.name())
+                .is_some_and(|(_, label)| self.labels(principal).any(|own| own == label)),
+        })
+    }
+
     /// The resource patterns for which this rule gives the permission.
-    fn resources_of(&self, permission: Permission) -> impl Iterator<Item = &String> {
-        let gives =
-            move |resources: &&String| self.may.iter().any(|it| it.includes(permission, resources));
+    fn resources_of(&self, permission: Permission) -> impl Iterator<Item = &Template> {
+        let gives = move |resources: &&Template| {
+            self.may.iter().any(|it| it.includes(permission, resources.as_str()))
+        };
         self.resources.iter().filter(gives)
     }
 }
@@ -72,6 +118,10 @@ struct RawFile {
     rule: Vec<RawRule>,
     #[serde(default)]
     bearer: Vec<RawBearer>,
+    #[serde(default)]
+    issuer: Vec<RawIssuer>,
+    #[serde(default)]
+    quota: Vec<RawQuota>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -92,19 +142,23 @@ struct RawBearer {
 impl Rules {
     /// Reads an access file.
     pub fn read(file: &[u8]) -> Result<Self, BadRules> {
-        let RawFile { rule, bearer } = from_toml(std::str::from_utf8(file)?)?;
+        let RawFile { rule, bearer, issuer, quota } = from_toml(std::str::from_utf8(file)?)?;
+        let issuers: Vec<_> =
+            issuer.into_iter().map(RawIssuer::checked).collect::<Result<_, _>>()?;
+        check_distinct("issuer.name", issuers.iter().map(|it| &it.name))?;
+        check_distinct("quota.prefix", quota.iter().map(|it| &it.prefix))?;
+        let quotas = quota.iter().zip(1..).map(|(raw, number): (_, usize)| {
+            let in_rules = rule.iter().any(|rule| rule.resources.contains(&raw.prefix));
+            let checked = resource_pattern("prefix", &raw.prefix).and(raw.checked(in_rules));
+            checked.map_err(|bad| bad.inside(&format!("quota {number}")))
+        });
+        let quotas = quotas.collect::<Result<_, _>>()?;
         let rules = rule.into_iter().zip(1..).map(|(raw, number)| {
-            let RawRule { principals, resources, may } = raw;
-            if principals.is_empty() || resources.is_empty() || may.is_empty() {
+            if raw.principals.is_empty() || raw.resources.is_empty() || raw.may.is_empty() {
                 let allowed = "at least one principal, resource and permission";
                 return Err(BadField::new(format!("rule {number}"), "an empty list", allowed));
             }
-            let principals =
-                principals.iter().map(|text| Pattern::new(text)).collect::<Result<_, _>>();
-            let checked = resources.iter().try_for_each(|text| check_resources(text));
-            let inside = |bad: BadField| bad.inside(&format!("rule {number}"));
-            let principals = checked.and(principals).map_err(inside)?;
-            Ok::<_, BadField>(Rule { number, principals, resources, may })
+            Rule::new(raw, number, &issuers).map_err(|bad| bad.inside(&format!("rule {number}")))
         });
         let bearers = bearer.into_iter().map(|RawBearer { name, sha256 }| {
             let allowed =
@@ -124,7 +178,7 @@ impl Rules {
         }
         let hash = digest(&SHA256, file);
         let digest = hash.as_ref()[..8].iter().map(|byte| format!("{byte:02x}")).collect();
-        Ok(Self { rules, bearers, digest })
+        Ok(Self { rules, bearers, issuers, quotas, digest })
     }
 
     /// The first rule that grants `principal` this permission in `scope`.
@@ -134,18 +188,31 @@ impl Rules {
         permission: Permission,
         scope: Scope<'_>,
     ) -> Option<&Rule> {
-        self.rules.iter().find(|rule| {
-            (scope == Scope::AnyPermission
-                || rule.resources_of(permission).any(|resources| scope.is_within(resources)))
-                && rule.principals.iter().any(|pattern| pattern.matches(principal))
-        })
+        self.rules.iter().find(|rule| rule.allows(principal, permission, scope))
     }
 
     /// The resource patterns of all rules that give `principal` this permission.
     pub fn resources_of(&self, principal: &Principal, permission: Permission) -> Vec<String> {
-        let rules =
-            self.rules.iter().filter(|rule| rule.principals.iter().any(|it| it.matches(principal)));
-        rules.flat_map(|rule| rule.resources_of(permission).cloned()).collect()
+        let mut found = Vec::new();
+        for rule in &self.rules {
+            for label in BTreeSet::from_iter(rule.labels(principal)) {
+                found.extend(rule.resources_of(permission).map(|resources| resources.with(label)));
+            }
+        }
+        let mut seen = HashSet::new();
+        found.retain(|resources| seen.insert(resources.clone()));
+        found
+    }
+
+    /// The issuers whose tokens the servers accept.
+    pub fn issuers(&self) -> &[Issuer] {
+        &self.issuers
+    }
+
+    /// The quotas that limit the stored bytes of a resource, the shortest prefix first.
+    pub fn quotas_of<'a>(&self, resource: &'a str) -> Vec<Quota<'a>> {
+        let teams = self.rules.iter().flat_map(|rule| rule.resources_of(Permission::Write));
+        quotas_of(resource, &self.quotas, teams)
     }
 
     /// The principal that a bearer token authenticates.
@@ -174,11 +241,24 @@ fn check_one_owner(bearers: &[(BearerHash, Principal)]) -> Result<(), BadField> 
     Ok(())
 }
 
-/// Validates a rule's resource pattern: empty (all resources), a name, or a prefix that ends in
-/// `/`.
-fn check_resources(text: &str) -> Result<(), BadField> {
-    check_typed_prefix("resources", text)?;
-    if text.is_empty() { Ok(()) } else { ResourceName::new(text).map(drop) }
+fn check_distinct<'a>(
+    field: &'static str,
+    mut values: impl Iterator<Item = &'a String>,
+) -> Result<(), BadField> {
+    let mut seen = HashSet::new();
+    match values.find(|value| !seen.insert(*value)) {
+        Some(value) => Err(BadField::new(field, format!("{value:?} twice"), "each value once")),
+        None => Ok(()),
+    }
+}
+
+/// Validates a resource pattern: empty (all resources), a name, or a prefix that ends in `/`.
+fn resource_pattern(field: &'static str, text: &str) -> Result<Template, BadField> {
+    check_typed_prefix(field, text)?;
+    if !text.is_empty() {
+        ResourceName::new(text)?;
+    }
+    Template::of_resource(field, text)
 }
 
 /// Refuses a name or prefix in a config that is valid, but would not match what its author meant.

@@ -25,6 +25,7 @@ mod readdress;
 mod restore;
 mod store;
 mod unreachable;
+mod usage;
 mod witness;
 
 pub use backup_file::cluster::ClusterBackup;
@@ -48,4 +49,5 @@ pub use membership::ClusterMembers;
 pub use node::{Member, NodeReport, Role};
 pub use restore::RestoredStore;
 pub use store::{Adoption, LoweredFloor, MarkReset, PruneResult};
+pub use usage::{PrefixUsage, Usage};
 pub use witness::Replaces;

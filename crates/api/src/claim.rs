@@ -183,8 +183,8 @@ fn valid_for_from_wire(raw: Option<&prost_types::Duration>) -> Result<u64, BadFi
     Ok(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
 }
 
-/// Converts an event to its protobuf message, without the claim's request id and the wall-clock
-/// time.
+/// Converts an event to its protobuf message, without the claim's request id, its principal and
+/// the wall-clock time.
 pub fn event_to_wire(event: &Event) -> pb::Event {
     let (kind, token, ttl) = match event.kind {
         EventKind::Granted { token, ttl, .. } => (pb::EventKind::Granted, Some(token), Some(ttl)),
@@ -207,6 +207,7 @@ pub fn event_to_wire(event: &Event) -> pb::Event {
         kind: kind.into(),
         resource: event.resource.as_str().to_owned(),
         holder: event.holder.as_str().to_owned(),
+        principal: String::new(),
         request_id: Bytes::new(),
         claim_id: claim_id(event.request.as_bytes()),
         token: token.map_or(0, FencingToken::get),

@@ -289,7 +289,12 @@ mod tests {
             .into(),
             StoreRefusal::ValueTooLarge { key, bytes: 2, reached: reached.clone() }.into(),
             StoreRefusal::TooManyResources { reached: reached.clone() }.into(),
-            StoreRefusal::TooManyBytes { resource: "r".into(), reached: reached.clone() }.into(),
+            StoreRefusal::TooManyBytes {
+                resource: "r".into(),
+                prefix: "r".into(),
+                reached: reached.clone(),
+            }
+            .into(),
             StoreRefusal::DiskFull { needed_bytes: 1, directory: "/data".into() }.into(),
             WatchRefusal::NotRetained { asked: 1, oldest_revision: 2 }.into(),
             WatchRefusal::InFuture { asked: 2, current_revision: 1 }.into(),

@@ -281,7 +281,8 @@ fn split_claim_token(token: &str) -> Option<(&str, (LeaseTime, Revision))> {
     Some((name, (LeaseTime(time.parse().ok()?), Revision(age.parse().ok()?))))
 }
 
-pub(crate) fn checked_prefix(prefix: String, bytes_max: usize) -> Result<String, BadField> {
+/// Checks the length and the characters of a prefix.
+pub fn checked_prefix(prefix: String, bytes_max: usize) -> Result<String, BadField> {
     if prefix.len() > bytes_max {
         let allowed = format!("at most {bytes_max} bytes");
         return Err(BadField::new("prefix", format!("{} bytes", prefix.len()), allowed));

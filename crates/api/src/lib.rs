@@ -30,7 +30,7 @@ pub use failure::{ERROR_DOMAIN, Failure, could_not_connect, status_text};
 pub use lease::{
     BATCH_ITEMS_MAX, COMMIT_DELAY_MAX, CheckedCancel, CheckedList, CheckedRelease, CheckedSetNote,
     CheckedWatch, PREFIX_BYTES_MAX, RENEW_ITEMS_MAX, acquire_from_wire, check_batch_size,
-    claim_page_token, claimable_name, max_commit_delay_from_wire, renew_from_wire,
+    checked_prefix, claim_page_token, claimable_name, max_commit_delay_from_wire, renew_from_wire,
     routine_commit_delay,
 };
 pub use problem::Problem;

@@ -98,7 +98,16 @@ impl Claims {
     }
 
     pub(crate) fn principal(&self, handle: Handle) -> PrincipalName {
-        self.by_caller[&self.get(handle).caller].principal.clone()
+        self.principal_of(self.get(handle).caller)
+    }
+
+    /// The name of a caller that has a claim.
+    #[inline]
+    pub(crate) fn principal_of(&self, caller: Caller) -> PrincipalName {
+        match caller.is_principal() {
+            true => self.by_caller[&caller].principal.clone(),
+            false => PrincipalName::default(),
+        }
     }
 
     pub(crate) fn resource(&self, name: &str) -> Option<&Resource> {

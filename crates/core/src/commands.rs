@@ -1,5 +1,7 @@
 //! The command handlers, one function per command.
 
+use alloc::collections::BTreeMap;
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use leasehold_types::{
@@ -217,19 +219,46 @@ impl LeaseState {
     }
 
     fn check_claims_max(&self, acquire: &Acquire, waits: bool) -> Result<(), Refusal> {
-        let limit = Limit {
-            all: ("claims_max", self.settings.claims_max),
-            own: ("claims_per_client_max", self.settings.claims_per_client_max),
-            unit: "claims",
-        };
         let Acquire { resource, holder, terms, caller, .. } = acquire;
-        let (all, (own, own_bytes)) = (self.claims.len() as u64, self.claims.quota_usage(*caller));
-        limit.check(all, own).map_err(|reached| Refusal::TooManyClaims { reached })?;
+        let (own, own_bytes) = self.claims.quota_usage(*caller);
+        self.check_claims(own).map_err(|reached| Refusal::TooManyClaims { reached })?;
         let added = variable_bytes(resource, holder, (!terms.is_default()).then_some(terms), waits);
         self.check_bytes(own_bytes, added).map_err(|reached| match terms.note.is_empty() {
             true => Refusal::TooManyClaims { reached },
             false => Refusal::TooManyNotes { reached },
         })
+    }
+
+    /// The teams whose principals together have reached a limit of one caller. `team_of` maps the
+    /// name of a principal to its team. A team with one principal is omitted, because the state
+    /// machine itself limits it.
+    pub fn teams_at_limit(
+        &self,
+        team_of: fn(&str) -> Option<&str>,
+    ) -> BTreeMap<String, LimitReached> {
+        let mut teams = BTreeMap::<_, (u64, u64, u64)>::new();
+        for usage in self.claims.by_caller.values() {
+            let Some(team) = team_of(usage.principal.as_str()) else { continue };
+            let (principals, claims, bytes) = teams.entry(team).or_default();
+            *principals += 1;
+            (*claims, *bytes) = (*claims + usage.claims, *bytes + usage.bytes);
+        }
+        let at_limit = teams.into_iter().filter_map(|(team, (principals, claims, bytes))| {
+            let reached = self.check_claims(claims).and(self.check_bytes(bytes, 1)).err()?;
+            (principals > 1 && reached.per_caller).then(|| (team.into(), reached))
+        });
+        at_limit.collect()
+    }
+
+    /// Checks that a caller with `own` claims may have another one.
+    #[inline(always)]
+    fn check_claims(&self, own: u64) -> Result<(), LimitReached> {
+        let limit = Limit {
+            all: ("claims_max", self.settings.claims_max),
+            own: ("claims_per_client_max", self.settings.claims_per_client_max),
+            unit: "claims",
+        };
+        limit.check(self.claims.len() as u64, own)
     }
 
     /// Checks that a caller that uses `own` bytes may use `added` more.

@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use leasehold_types::{
     Caller, ConnectionTag, EndReason, Event, EventDetails, EventKind, FencingToken, LeaseKind,
-    LeaseTime, LeaseTtl, Note, Refusal, Renew, RequestId, ResourceName, Revision,
+    LeaseTime, LeaseTtl, Note, PrincipalName, Refusal, Renew, RequestId, ResourceName, Revision,
 };
 
 use crate::claim::{Claim, Phase};
@@ -343,13 +343,15 @@ impl LeaseState {
             self.claims.get(handle).lock_delay_ms(self.counters.now)
         };
         // Read the principal first, because it is dropped with the caller's last claim.
-        let principal = (lock_delay_ms > 0).then(|| self.claims.principal(handle));
+        let principal = self.claims.principal(handle);
         let was_revoked = self.claims.is_revoked(self.claims.get(handle));
         let removed = self.claims.remove(handle);
         let claim = &removed.claim;
         self.remember(claim.request, why, (claim.caller, claim.connection), true);
         let revision = self.next_revision();
-        let mut event = self.event(revision, claim, EventKind::Ended { token: claim.token(), why });
+        let kind = EventKind::Ended { token: claim.token(), why };
+        let blocked_by = (lock_delay_ms > 0).then(|| principal.clone());
+        let mut event = self.event_of(principal, revision, claim, kind);
         if let Phase::Held { since, .. } = claim.phase {
             let (now, ttl_ms) = (self.counters.now, claim.ttl.as_ms());
             let renewed = LeaseTime(claim.deadline.0.saturating_sub(ttl_ms)).max(since);
@@ -364,7 +366,7 @@ impl LeaseState {
             };
         }
         events.push(event);
-        if let Some(principal) = principal
+        if let Some(principal) = blocked_by
             && let Some(token) = claim.token()
         {
             let until = self.counters.now.plus_ms(lock_delay_ms);
@@ -442,8 +444,20 @@ impl LeaseState {
 
     #[inline(always)]
     pub(crate) fn event(&self, revision: Revision, claim: &Claim, kind: EventKind) -> Event {
+        self.event_of(self.claims.principal_of(claim.caller), revision, claim, kind)
+    }
+
+    #[inline(always)]
+    fn event_of(
+        &self,
+        principal: PrincipalName,
+        revision: Revision,
+        claim: &Claim,
+        kind: EventKind,
+    ) -> Event {
         Event {
             revision,
+            principal,
             at: self.counters.now,
             resource: claim.resource.clone(),
             holder: claim.holder.clone(),

@@ -146,6 +146,12 @@ impl LeaseState {
         self.claims.by_resource.iter().map(|(name, it)| (name, it.leases_len(), it.waiting()))
     }
 
+    /// Like [`Self::counts`], in byte order, for the names from `start` on.
+    pub fn counts_from(&self, start: &str) -> impl Iterator<Item = (&ResourceName, usize, usize)> {
+        let resources = self.claims.resources(Bound::Included(start));
+        resources.map(|(name, it)| (name, it.leases_len(), it.waiting()))
+    }
+
     /// Each resource that has slots, with its number of leases, in no order.
     pub fn semaphores(&self) -> impl Iterator<Item = (&ResourceName, usize)> {
         let all = self.claims.by_resource.iter().filter(|(_, it)| it.by_slot().next().is_some());
@@ -252,14 +258,14 @@ impl LeaseState {
         claims
     }
 
-    /// Lists at most `limit` claims of one principal, or of anonymous clients, whose resources
+    /// Lists at most `limit` claims whose owners `is_wanted` accepts, and whose resources
     /// start with `prefix`. Each item describes a single claim. Also returns the cursor of the next
     /// page. A page can be short or empty, because one call visits only a limited number of claims.
     /// A claim that is granted or ends between two pages can appear in both.
     pub fn list_claims(
         &self,
         prefix: &str,
-        owner: Option<Caller>,
+        is_wanted: impl Fn(&PrincipalName) -> bool,
         start: Option<&Cursor>,
         limit: usize,
     ) -> (Vec<(ResourceView, ResourceClaims)>, Option<Cursor>) {
@@ -276,9 +282,10 @@ impl LeaseState {
                     return (found, Some((name.clone(), position)));
                 }
                 visits += 1;
-                if Some(claim.caller).filter(|it| it.is_principal()) == owner {
+                let principal = self.claims.principal(handle);
+                if is_wanted(&principal) {
                     let mut claims = self.claims_by_phase([handle]);
-                    let (lease, principal) = (claims.others.pop(), self.claims.principal(handle));
+                    let lease = claims.others.pop();
                     found.push((
                         ResourceView { lease, principal, ..self.view(name, resource) },
                         claims,

@@ -1,6 +1,7 @@
 //! What all daemons share: config file, log, ports, metrics, and supervision of tasks.
 //!
-//! Reading order: `config`, `port`, `security` (TLS), `protection` (access control), `context` (who
+//! Reading order: `config`, `port`, `security` (TLS), `protection` (access control), `issuers` (their tokens),
+//! `context` (who
 //! sent a request), `gzip`, `connect` (HTTP/JSON), `monitor` (metrics and probes), then `log` with
 //! its parts `stderr` and `repeats`.
 //!
@@ -18,6 +19,7 @@ mod context;
 mod envelope;
 mod files;
 mod gzip;
+mod issuers;
 mod log;
 mod monitor;
 mod os;
@@ -45,6 +47,7 @@ pub use config::{
 };
 pub use context::Context;
 pub use files::{TooFewFiles, max_connections_for_file_limit, raise_open_files};
+pub use issuers::Issuers;
 pub use log::{LogConfig, LogFormat, LogSection, StartLogError, start_log};
 pub use monitor::config::{MetricsSection, MonitorConfig, Prefixes};
 pub use monitor::http::HTTP_THREAD;

@@ -161,8 +161,9 @@ limits! {
     STORE_RESOURCES resources_max = 1_000_000, "resources in the store", ALL, 1 => 1_000_000_000;
     /// With 0, a client is limited only by its share of `resources_max`.
     STORE_RESOURCES_PER_CLIENT resources_per_client_max = 0, "resources", CALLER, 0 => usize::MAX;
-    /// Counts keys and values. 0 means unlimited.
-    STORE_BYTES_PER_CLIENT bytes_per_client_max = 0, "stored bytes", CALLER, 0 => usize::MAX;
+    /// The quota of a prefix, which the access file can set. This value is the default in
+    /// PostgreSQL. The embedded engine's default is the free space of its disk.
+    STORE_PREFIX_BYTES prefix_bytes_max = 1_024 * MIB, "stored bytes", CALLER;
     STORE_VALUE_BYTES value_bytes_max = VALUE_BYTES_MAX, "bytes in one value", CALLER;
     /// Counts the size of the values after the write.
     STORE_WRITTEN_BYTES written_bytes_max = 16 * MIB, "bytes in the values of one write", CALLER;

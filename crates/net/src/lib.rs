@@ -24,7 +24,8 @@ pub use reload::{LoadError, Reloadable, redact_if_secret, reloaded_files};
 pub use runtime::{Runtime, Tokio};
 pub use stream::ByteStream;
 pub use tls::certificates::{
-    CertificatesInUse, provider as tls_provider, server_provider as tls_server_provider,
+    CertificatesInUse, VERSIONS as TLS_VERSIONS, provider as tls_provider,
+    server_provider as tls_server_provider,
 };
 pub use tls::config::{BadTls, LoadedTls, TlsFiles, load_server_tls};
 pub use tls::dates::check_ca_replacement;

@@ -34,6 +34,7 @@ mod proofs;
 mod serve;
 mod shard_groups;
 mod start;
+mod teams;
 mod waiting;
 
 pub use backup::offline_backup;

@@ -74,6 +74,12 @@ pub(crate) trait LeaseCommand: Send + Sized {
         ""
     }
 
+    /// Whether the command names a lease by its token. That is public, so the client must prove who
+    /// it is.
+    fn has_token(&self) -> bool {
+        false
+    }
+
     /// How long the command may wait for others, to share their log entry.
     fn max_commit_delay(&self) -> Result<Duration, BadField> {
         Ok(Duration::ZERO)
@@ -154,6 +160,9 @@ impl Pipeline {
         request: C,
     ) -> Result<(Command, Duration), Problem> {
         self.admission.admit(context, &C::RPC, request.name(), C::POLICY)?;
+        if request.has_token() {
+            context.check_lapse()?;
+        }
         let max_commit_delay = request.max_commit_delay()?;
         Ok((request.decode(self, context)?, max_commit_delay))
     }
@@ -259,7 +268,8 @@ impl Pipeline {
     /// Prevents the grant of a waiting claim whose client may not hold the resource any more. If
     /// only the bearer token has ended, the claim is marked as disconnected, because the client may
     /// come back with a new token. Otherwise the claim ends. Does not wait for the outcome: after a
-    /// failure, the next renewal retries, or the claim expires.
+    /// failure, the next renewal retries, or the claim expires. A lapsed token of an issuer blocks
+    /// nothing, because each renewal would clear the mark.
     pub(crate) fn block_if_forbidden(
         &self,
         context: &Context,
@@ -267,8 +277,8 @@ impl Pipeline {
         waiter: Waiter,
     ) {
         match context.authorize(&rpcs::ACQUIRE, resource.as_str()) {
-            Ok(()) => {}
-            Err(AccessRefusal::NotAuthenticated { .. }) => {
+            Ok(()) | Err(Problem::Fault(_)) => {}
+            Err(Problem::Access(AccessRefusal::NotAuthenticated { .. })) => {
                 self.disconnects.mark(&context.call, waiter);
             }
             Err(_) => drop(self.withdraw(context, waiter.0)),

@@ -63,7 +63,8 @@ pub(crate) async fn start(
     let connections_max = client_connections_max(config)?;
     let accepts_plain_text =
         config.tls.is_open(config.client_listen) || config.peer_tls.is_open(config.peer_listen);
-    let protection = Protection::load(config.access.as_deref(), accepts_plain_text)?;
+    let protection =
+        Protection::load(config.access.as_deref(), Some(&config.data_dir), accepts_plain_text)?;
     let options = PortOptions {
         connections_max,
         streams_per_connection_max: STREAMS_PER_CONNECTION.value,
@@ -71,7 +72,7 @@ pub(crate) async fn start(
         keepalive_timeout: config.timing.client_keepalive,
         message_bytes_max: MESSAGE_BYTES,
         members_only: false,
-        access: protection.rules.clone(),
+        access: Some(protection.clone()),
     };
     let (feed, changes) = broadcast::channel(Limits::from(&config.limits).feed_lag_max);
     let client_host = Some(config.advertise_client_address.host());

@@ -11,9 +11,7 @@ use leasehold_host::{
     listen_address, load_config, parse_config, required,
 };
 use leasehold_limits::Limit;
-use leasehold_limits::table::{
-    STORE_BYTES_PER_CLIENT, STORE_QUEUE, STORE_RESOURCES, STORE_RESOURCES_PER_CLIENT,
-};
+use leasehold_limits::table::{STORE_QUEUE, STORE_RESOURCES, STORE_RESOURCES_PER_CLIENT};
 use leasehold_types::{BadField, ClusterId, trim_input, within};
 use serde::{Deserialize, Serialize};
 
@@ -50,8 +48,6 @@ pub struct Config {
     pub resources_max: usize,
     /// The value of [`STORE_RESOURCES_PER_CLIENT`].
     pub resources_per_client_max: usize,
-    /// The value of [`STORE_BYTES_PER_CLIENT`]. `None`: no limit.
-    pub bytes_per_client_max: Option<usize>,
     /// The value of [`STORE_QUEUE`]. It is not a config key: only tests change it.
     pub queue_max: usize,
     /// Whether the store checks the whole database before it accepts requests.
@@ -78,7 +74,6 @@ impl Default for Config {
             cluster_id: None,
             resources_max: STORE_RESOURCES.value,
             resources_per_client_max: 0,
-            bytes_per_client_max: None,
             queue_max: STORE_QUEUE.value,
             verify_on_open: true,
             runtime_threads: 2,
@@ -126,7 +121,6 @@ impl Config {
             cluster_id: self.cluster_id.clone(),
             resources_max: self.resources_max,
             resources_per_client_max: self.resources_per_client_max,
-            bytes_per_client_max: self.bytes_per_client_max,
             verify: self.verify_on_open,
         }
     }
@@ -144,7 +138,6 @@ struct RawConfig {
     cluster_id: String,
     resources_max: Option<usize>,
     resources_per_client_max: usize,
-    bytes_per_client_max: usize,
     verify_on_open: Option<bool>,
     runtime_threads: Option<usize>,
     access: Option<PathBuf>,
@@ -181,7 +174,6 @@ impl RawConfig {
                 self.resources_per_client_max.to_string(),
                 "0".to_owned(),
             ),
-            (STORE_BYTES_PER_CLIENT.name, self.bytes_per_client_max.to_string(), "0".to_owned()),
         ];
         if let Some((key, got, only)) = unused.into_iter().find(|(_, got, only)| got != only) {
             let why = "because `engine = \"postgres\"` does not use this setting";
@@ -207,7 +199,6 @@ impl From<&Config> for RawConfig {
             cluster_id: config.cluster_id.as_ref().map(ClusterId::to_string).unwrap_or_default(),
             resources_max: Some(config.resources_max),
             resources_per_client_max: config.resources_per_client_max,
-            bytes_per_client_max: config.bytes_per_client_max.unwrap_or(0),
             verify_on_open: Some(config.verify_on_open),
             runtime_threads: Some(config.runtime_threads),
             access: config.access.clone(),
@@ -227,7 +218,6 @@ impl TryFrom<RawConfig> for Config {
         let limit = |row: Limit, value: Option<usize>| {
             row.configured(value.unwrap_or(row.value)).map(|limit| limit.value)
         };
-        let bytes = limit(STORE_BYTES_PER_CLIENT, Some(raw.bytes_per_client_max))?;
         let threads = raw.runtime_threads.unwrap_or(default.runtime_threads);
         let listen =
             raw.listen.map_or(Ok(default.listen), |text| listen_address("listen", &text))?;
@@ -246,7 +236,6 @@ impl TryFrom<RawConfig> for Config {
             cluster_id: ClusterId::parse_optional(&raw.cluster_id)?,
             resources_max: limit(STORE_RESOURCES, raw.resources_max)?,
             resources_per_client_max: raw.resources_per_client_max,
-            bytes_per_client_max: Some(bytes).filter(|bytes| *bytes > 0),
             queue_max: default.queue_max,
             verify_on_open: raw.verify_on_open.unwrap_or(default.verify_on_open),
             runtime_threads: within("runtime_threads", threads, 1, 256)?,
@@ -283,7 +272,6 @@ mod tests {
             "cluster_id",
             "resources_max",
             "resources_per_client_max",
-            "bytes_per_client_max",
             "verify_on_open",
             "runtime_threads",
             "format",
@@ -310,7 +298,6 @@ mod tests {
             cluster_id = "c"
             resources_max = 2
             resources_per_client_max = 1
-            bytes_per_client_max = 9
             verify_on_open = false
             runtime_threads = 1
             log = { format = "json", filter = "debug" }
@@ -325,7 +312,6 @@ mod tests {
             cluster_id: ClusterId::new("c").ok(),
             resources_max: 2,
             resources_per_client_max: 1,
-            bytes_per_client_max: Some(9),
             queue_max: STORE_QUEUE.value,
             verify_on_open: false,
             runtime_threads: 1,

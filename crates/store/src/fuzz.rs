@@ -106,7 +106,6 @@ fn open(backend: impl redb::StorageBackend, floor: u64) -> Storage {
         cluster_id: None,
         resources_max: RESOURCES_MAX,
         resources_per_client_max: 0,
-        bytes_per_client_max: None,
         verify: true,
     };
     open_backend(backend, &options, LastCommit::None).expect(IN_MEMORY)
@@ -124,7 +123,9 @@ fn adopt(first_token: u64) -> Request {
 /// `None` for a read without a token, because it does not involve the writer.
 fn request(request: StoreRequest) -> Option<Request> {
     match request {
-        StoreRequest::Write(write) => Some(Request::Write(write, Confirmation::Unneeded)),
+        StoreRequest::Write(write) => {
+            Some(Request::Write(write, Confirmation::Unneeded, Default::default()))
+        }
         StoreRequest::Raise(get) => Query::from(get).raise(),
     }
 }

@@ -29,6 +29,7 @@ mod fault;
 #[doc(hidden)]
 pub mod fuzz;
 mod grpc;
+mod meter;
 mod pipeline;
 #[cfg(any(test, feature = "fuzz"))]
 #[path = "tests/reference.rs"]

@@ -87,7 +87,8 @@ pub async fn serve(
 
 fn protection_of(config: &Config) -> Result<Protection, LoadError> {
     let accepts_plain_text = config.tls.is_open(config.listen);
-    Protection::load(config.access.as_deref(), accepts_plain_text)
+    let data_dir = Some(&*config.data_dir).filter(|it| !it.as_os_str().is_empty());
+    Protection::load(config.access.as_deref(), data_dir, accepts_plain_text)
 }
 
 fn monitor_of(config: &Config) -> Arc<Monitor> {
@@ -127,16 +128,20 @@ pub struct Server {
 impl Server {
     /// Opens the metrics port and the store, then binds the client port.
     pub async fn bind(config: Config) -> Result<Self, ServeError> {
-        let (protection, tls) = (protection_of(&config)?, config.tls.server()?);
+        let tls = config.tls.server()?;
         let (address, monitor) = (config.listen, monitor_of(&config));
         let has_directory = config.engine == EngineConfig::Embedded;
         monitor.start(&config.monitor, has_directory.then(|| config.data_dir.clone()))?;
-        let store = open(config).await?;
-        match listen("listen", address, tls).await {
-            Ok((address, incoming)) => Ok(Self { store, address, incoming, protection, monitor }),
+        let store = open(config.clone()).await?;
+        // The keys of issuers are saved in the data directory, so the store must have locked it.
+        let rest = async { Ok((protection_of(&config)?, listen("listen", address, tls).await?)) };
+        match rest.await {
+            Ok((protection, (address, incoming))) => {
+                Ok(Self { store, address, incoming, protection, monitor })
+            }
             Err(error) => {
                 store.stop().await.map_err(ServeError::Close)?;
-                Err(error.into())
+                Err(error)
             }
         }
     }
@@ -191,7 +196,7 @@ fn serve_port<'a>(
             keepalive_timeout: KEEPALIVE,
             message_bytes_max: STORE_MESSAGE_BYTES,
             members_only: false,
-            access: pipeline.protection.rules.clone(),
+            access: Some(pipeline.protection.clone()),
         };
         monitor.watch_port(
             &connections,

@@ -144,7 +144,7 @@ impl Store {
     /// Applies a write without asking the cluster about its token, and returns when it is durable.
     /// Dropping the future does not cancel it.
     pub async fn write(&self, write: CheckedWrite) -> Result<WriteResult, Problem> {
-        let request = Request::Write(write, Confirmation::Unneeded);
+        let request = Request::Write(write, Confirmation::Unneeded, Default::default());
         Ok(self.engine.apply(Source::NODE, request).await?.into_write())
     }
 

@@ -117,6 +117,8 @@ pub struct Event {
     pub resource: ResourceName,
     /// The holder.
     pub holder: Holder,
+    /// The claim's owner.
+    pub principal: PrincipalName,
     /// The claim's request id. It is secret, because knowing it gives control of the claim.
     pub request: RequestId,
     /// The kind of lease: exclusive, shared or slot.

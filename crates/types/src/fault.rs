@@ -64,6 +64,24 @@ table! {
             /// The cause.
             why: String,
         } => "CLUSTER_UNAVAILABLE", Unavailable, UNAVAILABLE, NOT_APPLIED, SOON;
+        /// The client's token from an issuer has expired. The client can still renew and cancel its
+        /// claims by their request ids.
+        ///
+        /// Retry when `LEASEHOLD_BEARER_FILE` has a new token. If none arrives, check the issuer.
+        #[error("the bearer token has expired; get a new one from its issuer")]
+        BearerExpired
+            => "BEARER_EXPIRED", Unavailable, UNAVAILABLE, NOT_APPLIED, SOON;
+        /// The server cannot verify the client's token from an issuer now, for example because it
+        /// lacks the signing key. The client can still renew and cancel its claims by their request
+        /// ids.
+        ///
+        /// Retry. If the error persists, the token is from another issuer, or `leasehold status`
+        /// shows why the server cannot fetch the keys.
+        #[error("the bearer token cannot be verified: {why}")]
+        BearerUnverified {
+            /// The cause.
+            why: String,
+        } => "BEARER_UNVERIFIED", Unavailable, UNAVAILABLE, NOT_APPLIED, SOON;
         /// A member runs a version that does not support this request.
         ///
         /// Finish the upgrade of all members.

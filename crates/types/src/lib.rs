@@ -47,7 +47,7 @@ pub use names::{
 };
 pub use numbers::{FencingToken, HoldTime, LeaseTime, LeaseTtl, LockDelay, Revision, WaitLimit};
 pub use other_refusals::{
-    AccessRefusal, MembersRefusal, StoreRefusal, UNBOUND_CAUSE, UNBOUND_REMEDY,
+    ANY_RESOURCE, AccessRefusal, MembersRefusal, StoreRefusal, UNBOUND_CAUSE, UNBOUND_REMEDY,
     UNFINISHED_RESTORE_REMEDY, WatchRefusal,
 };
 pub use refusal::{EndReason, HeldBy, Refusal};

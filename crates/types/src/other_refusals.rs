@@ -22,6 +22,19 @@ pub const UNFINISHED_RESTORE_REMEDY: &str = "wait for `leasehold data restore`, 
     To continue without a backup, start the store on an empty data directory, or run `truncate \
     leasehold.value, leasehold.mark` in its PostgreSQL";
 
+/// The `resource` of [`AccessRefusal::NotAllowed`] for a request that names none. It differs from "",
+/// because a rule for "" would give the client all resources.
+pub const ANY_RESOURCE: &str = "*";
+
+fn explain_denial(permission: &str, resource: &str) -> String {
+    let server = if matches!(permission, "read" | "write") { "store" } else { "server" };
+    let resource = match resource {
+        ANY_RESOURCE => "any resource".into(),
+        _ => alloc::format!("{resource:?}"),
+    };
+    alloc::format!("{permission} {resource}; a rule in the {server}'s access file must allow it")
+}
+
 fn why_stale(token: u64, mark_token: u64) -> String {
     match mark_token > token {
         true => alloc::format!("the store has seen token {mark_token} for this resource"),
@@ -210,17 +223,19 @@ table! {
             /// The limit, which is the setting `resources_max` of the store.
             reached: LimitReached,
         } => "TOO_MANY_RESOURCES", ResourceExhausted, OTHER, NOT_APPLIED, NEVER;
-        /// The client that owns the resource has reached its storage quota.
+        /// The write would take a prefix above its quota. Writes that add no bytes still work.
         ///
-        /// Delete data, or raise `bytes_per_client_max`.
-        #[error(
-            "the data of {resource:?} counts against the quota of the client that created it, and \
-             {reached}; delete some data, or raise the limit and restart the store"
-        )]
+        /// Delete data, or set a larger `[[quota]]` in the store's access file. `leasehold data
+        /// usage` shows the bytes and the quotas.
+        #[error("this write to {resource:?} would take {prefix:?} above its quota of {} bytes; \
+                 delete some data, or set a larger [[quota]] in the store's access file",
+                 .reached.limit)]
         TooManyBytes {
             /// The resource.
             resource: String,
-            /// The limit, which is the setting `bytes_per_client_max` of the store.
+            /// The prefix or the name that has the quota.
+            prefix: String,
+            /// The quota.
             reached: LimitReached,
         } => "TOO_MANY_BYTES", ResourceExhausted, OTHER, NOT_APPLIED, NEVER;
         /// The store's disk has no room for the write. Reads and deletes still work.
@@ -349,14 +364,14 @@ table! {
         /// No access rule gives the client this permission.
         ///
         /// Add a rule to the access file, and test it with `leasehold access check`.
-        #[error("{principal} has no permission to {permission} {resource:?}; a rule in the \
-                 server's access file must allow it")]
+        #[error("{principal} has no permission to {}", explain_denial(.permission, .resource))]
         NotAllowed {
             /// The client's principal, or "anonymous".
             principal: String,
-            /// The missing permission.
+            /// The missing permission, or "use" if any permission is sufficient.
             permission: String,
-            /// The resource, the prefix of resources, or empty for the whole server.
+            /// The resource, the prefix of resources, empty for the whole server, or "*" if the
+            /// client has the permission for no resource at all.
             resource: String,
         } => "NOT_ALLOWED", PermissionDenied, NOT_ALLOWED, NOT_APPLIED, NEVER;
         /// The token is of another principal's lease and has no valid proof, or is shared and was
@@ -372,7 +387,7 @@ table! {
         } => "BAD_PROOF", PermissionDenied, NOT_ALLOWED, NOT_APPLIED, NEVER;
         /// The server does not accept the bearer token.
         ///
-        /// Check `LEASEHOLD_BEARER_FILE`, and the token's hash in the access file.
+        /// Check `LEASEHOLD_BEARER_FILE`, and the token's hash or issuer in the access file.
         #[error("the bearer token is not accepted: {why}")]
         NotAuthenticated {
             /// The reason.

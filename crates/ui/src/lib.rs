@@ -8,7 +8,7 @@
 //! | Path | Response |
 //! |---|---|
 //! | `GET /api/health` | `Health` |
-//! | `GET /api/history` with `prefix` or `resource`, `from`, `to` | `History` |
+//! | `GET /api/history` with `prefix` or `resource`, `from`, `to`, `queued` | `History` |
 //! | `POST /api/revoke` with `resource`, `token`, `reason` | nothing |
 //! | `POST /api/force-release` with `resource`, `token`, `reason` | nothing |
 //!
@@ -210,7 +210,8 @@ fn parse_number(field: &'static str, text: &str) -> Result<u64, BadField> {
 
 fn history_query(text: &str) -> Result<HistoryQuery, BadField> {
     let limit = HistoryQuery::LIMIT_MAX;
-    let mut query = HistoryQuery { limit, skip_workers: true, ..HistoryQuery::default() };
+    let mut query =
+        HistoryQuery { limit, skip_workers: true, with_totals: true, ..HistoryQuery::default() };
     for (name, value) in text.split('&').filter_map(|pair| pair.split_once('=')) {
         let value = value.replace('+', " ");
         let value = percent_encoding::percent_decode_str(&value).decode_utf8();
@@ -219,7 +220,8 @@ fn history_query(text: &str) -> Result<HistoryQuery, BadField> {
             "prefix" | "resource" => (query.prefix, query.exact) = (value.into(), name != "prefix"),
             "from" => query.from_ms = parse_number("from", &value)?,
             "to" => query.to_ms = parse_number("to", &value)?,
-            _ => return Err(BadField::new("query", name, "prefix, resource, from and to")),
+            "queued" => query.only_queued = parse_number("queued", &value)? > 0,
+            _ => return Err(BadField::new("query", name, "prefix, resource, from, to and queued")),
         }
     }
     Ok(query)

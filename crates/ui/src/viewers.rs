@@ -106,7 +106,13 @@ impl Viewers {
                 let why = "no lease node responds, so the bearer token cannot be checked";
                 return Err(Error::NoAnswer(why.to_owned()).into());
             }
-            Ok(names) if names.iter().all(|name| name.starts_with("bearer:")) => Ok(()),
+            Ok(names)
+                if names
+                    .iter()
+                    .all(|name| name.starts_with("bearer:") || name.starts_with("jwt:")) =>
+            {
+                Ok(())
+            }
             Ok(_) => Err(unauthorized(
                 "NO_KEY",
                 "a node has no access file, so it does not check bearer tokens; ",

@@ -240,6 +240,8 @@ fn table(leases: &Leases) -> Vec<Case> {
     for prefix in ["", "t", "t/", "t/owned"] {
         let prune = store::PruneRequest { prefix: prefix.into(), ..Default::default() };
         row(store_operators, "Prune", prune.encode_to_vec(), Requirement::PrunePrefix(prefix));
+        let usage = store::UsageRequest { prefix: prefix.into(), ..Default::default() };
+        row(store_operators, "Usage", usage.encode_to_vec(), Requirement::InspectPrefix(prefix));
     }
     row(WITNESS, "RotateProofKey", Vec::new(), Admin);
     let of_both = rows.iter().filter(|row| row.method.starts_with(diagnostics));

@@ -4,7 +4,6 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use leasehold_access::Rules;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::cluster_service_client::ClusterServiceClient;
 use leasehold_api::pb::lease::v1::cluster_service_server::{ClusterService, ClusterServiceServer};
@@ -12,7 +11,7 @@ use leasehold_client::{Connector, TlsConnector, TlsFiles};
 use leasehold_host::{
     CallInfo, Port, PortOptions, PortSecurity, Protection, Routes, TlsSection, TlsServer, listen,
 };
-use leasehold_net::{Reloadable, TcpConnector};
+use leasehold_net::TcpConnector;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
 };
@@ -84,7 +83,7 @@ pub(super) fn section(files: &SecurityFiles, own: &str, keys: &str) -> PortSecur
 /// Opens a port on loopback that answers with the client's name.
 pub(super) async fn echo_port(
     tls: Option<TlsServer>,
-    access: Option<Reloadable<Rules>>,
+    access: Option<Protection>,
 ) -> (SocketAddr, Port) {
     let (address, incoming) = listen("listen", ([127, 0, 0, 1], 0).into(), tls).await.unwrap();
     let options = PortOptions {
@@ -128,7 +127,7 @@ async fn each_port_accepts_and_identifies_exactly_the_clients_that_its_tls_confi
     files.write("bearer", "secret");
     let bearer = format!("[[bearer]]\nname = 'ci'\nsha256 = '{}'", sha256("secret"));
     files.write("access.toml", &format!("[[rule]]\nprincipals = ['*']\n{ALL_PERMISSIONS}{bearer}"));
-    let access = Protection::load(Some(&files.path("access.toml")), false).unwrap().rules;
+    let access = Some(Protection::load(Some(&files.path("access.toml")), None, false).unwrap());
 
     let nameless = TlsFiles { ca: Some(files.path("ca.pem")), ..TlsFiles::default() };
     let member = |name, keys| Arc::new(section(&files, name, keys).connector().unwrap().unwrap());

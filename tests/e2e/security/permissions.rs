@@ -373,12 +373,11 @@ async fn access_check_prints_the_matching_rule() {
 async fn limits_apply_per_client() {
     let files = SecurityFiles::new();
     let everything = format!("[[rule]]\nprincipals = [\"*\", \"anonymous\"]\n{ALL_PERMISSIONS}");
-    files.write("access.toml", &everything);
+    files.write("access.toml", &(everything + "\n[[quota]]\nprefix = 'jobs/'\nbytes = 80"));
     let mut options = files.options();
     options.node_config += "[limits]\nstreams_per_client_max = 1\n\
                             requests_per_second_per_client_max = 20\n\
                             [cluster]\nclaims_per_client_max = 2\nwaiters_per_client_max = 1\n";
-    options.store_config = format!("bytes_per_client_max = 10\n{}", options.store_config);
     let cluster = stable_cluster_with(1, options).await;
     let [mut ann, mut bob] = ["ann", "bob"]
         .map(|name| LeaseServiceClient::new(channel(&files.connector(name), cluster.address(0))));
@@ -434,5 +433,5 @@ async fn limits_apply_per_client() {
     };
     put("ann", "123456789").await.unwrap();
     let refused = put("bob", "1234567890").await.unwrap_err();
-    assert!(refused.contains("10 stored bytes (`bytes_per_client_max`)"), "{refused}");
+    assert!(refused.contains("\"jobs/\" above its quota of 80 bytes"), "{refused}");
 }

@@ -36,7 +36,16 @@ fn generate(root: &Path, out: &Path) {
     // The client library builds no servers.
     let public_code = public_code.server_mod_attribute(".", r#"#[cfg(feature = "server")]"#);
     // The CLI and the web UI show these messages as JSON.
-    let shown = ["Gap", "LeaderSpan", "ResourceSummary", "SlotMap", "SlotHolder", "StaleRefusal"];
+    let shown = [
+        "Gap",
+        "LeaderSpan",
+        "ResourceSummary",
+        "SlotMap",
+        "SlotHolder",
+        "StaleRefusal",
+        "PrefixTotals",
+        "IssuerKeys",
+    ];
     let public_code = shown.iter().fold(public_code, |code, message| {
         code.type_attribute(message, r#"#[cfg_attr(feature = "admin", derive(serde::Serialize))]"#)
     });

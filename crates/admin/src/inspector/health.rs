@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use leasehold_api::pb::admin::v1::IssuerKeys;
 use leasehold_client::StoreStatus;
 use serde::Serialize;
 
@@ -25,6 +26,8 @@ pub struct Health {
     pub cluster_id: String,
     /// This client's authenticated name. Empty if no server responds.
     pub principal: String,
+    /// The names and prefixes that this client may inspect.
+    pub inspectable: Vec<String>,
     /// The leader's node id. `None` if the cluster cannot commit.
     pub leader_id: Option<u64>,
     /// How many more voter failures the cluster tolerates in the worst case.
@@ -72,6 +75,7 @@ pub struct ServerHealth {
     pub clock_rate_ppm: Option<Estimate>,
     /// How far the server's wall clock is ahead of this machine's.
     pub clock_offset_ms: Option<Estimate>,
+    pub issuers: Vec<IssuerKeys>,
     /// The status of a node.
     #[serde(skip)]
     pub node: Option<NodeReport>,
@@ -160,6 +164,7 @@ impl Inspector {
             },
             cluster_id: checks.cluster_id.to_owned(),
             principal: answer.map(|it| it.answer.principal.clone()).unwrap_or_default(),
+            inspectable: answer.map(|it| it.answer.inspectable.clone()).unwrap_or_default(),
             leader_id: led
                 .max_by_key(|it| it.term)
                 .and_then(|it| it.leader_id)
@@ -194,6 +199,7 @@ fn measurements(server: &Server, checks: &Checks<'_>) -> ServerHealth {
         certificate_left_ms: ends.min(),
         clock_rate_ppm: server.clock.rate_ppm(),
         clock_offset_ms: server.clock.offset_ms(),
+        issuers: answer.issuers,
         version: Some(answer.version),
         unready: Some(answer.unready).filter(|why| !why.is_empty()),
         node,

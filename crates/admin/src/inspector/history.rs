@@ -50,6 +50,8 @@ pub struct History {
     pub leaders: Vec<pb::LeaderSpan>,
     pub resources: Vec<pb::ResourceSummary>,
     pub more_resources: bool,
+    pub totals: Vec<pb::PrefixTotals>,
+    pub is_scan_truncated: bool,
     pub claims: Vec<ClaimRecord>,
     pub more_leases: bool,
     /// The stale tokens that the stores have refused, oldest first.
@@ -68,6 +70,7 @@ pub struct History {
 pub struct ClaimRecord {
     pub resource: String,
     pub holder: String,
+    pub principal: String,
     pub token: u64,
     /// "exclusive", "shared" or "slot".
     pub kind: &'static str,
@@ -181,6 +184,8 @@ impl Inspector {
             gaps: whole.gaps,
             resources: whole.resources,
             more_resources: whole.more_resources,
+            totals: whole.totals,
+            is_scan_truncated: whole.is_scan_truncated,
             claims: claims.collect::<Result<_, _>>().map_err(unreadable)?,
             more_leases: whole.more_leases,
             refusals,
@@ -400,6 +405,7 @@ fn explain_claim(
         },
         resource: claim.resource,
         holder: claim.holder,
+        principal: claim.principal,
         token: claim.token,
         slot: claim.slot,
         slots: claim.slots,

@@ -1511,6 +1511,30 @@ pub struct DiagnoseResponse {
     /// `time_ms` at the moment of `earlier_clock_raw_ns`.
     #[prost(uint64, tag = "28")]
     pub earlier_time_ms: u64,
+    /// The state of the keys of each issuer in the access file.
+    #[prost(message, repeated, tag = "29")]
+    pub issuers: ::prost::alloc::vec::Vec<IssuerKeys>,
+    /// Only from a store: the prefixes that use four fifths of their quota or more, and were written to since the store's start.
+    /// It omits those for which the caller lacks the `inspect` permission, unless it has `admin`.
+    #[prost(message, repeated, tag = "30")]
+    pub full_prefixes: ::prost::alloc::vec::Vec<super::super::store::v1::PrefixUsage>,
+    /// The names and prefixes for which the caller has the `inspect` permission. Without an access file, it is only "".
+    #[prost(string, repeated, tag = "31")]
+    pub inspectable: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// The public keys that a server has of an issuer of tokens.
+#[cfg_attr(feature = "admin", derive(serde::Serialize))]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct IssuerKeys {
+    /// The issuer's name in the access file.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The time since the keys were fetched. Absent if the server has no keys.
+    #[prost(uint64, optional, tag = "2")]
+    pub age_ms: ::core::option::Option<u64>,
+    /// Why the last fetch has failed. Empty if it has succeeded.
+    #[prost(string, tag = "3")]
+    pub error: ::prost::alloc::string::String,
 }
 /// The workers that share the slots of a semaphore, as the client libraries' shards do.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1618,6 +1642,15 @@ pub struct HistoryRequest {
     /// resources.
     #[prost(bool, tag = "6")]
     pub skip_workers: bool,
+    /// Only the claims of this owner, as in ListRequest. That needs the `force` permission for the prefix, too.
+    #[prost(string, tag = "7")]
+    pub principal: ::prost::alloc::string::String,
+    /// Only resources with waiting claims in `resources`.
+    #[prost(bool, tag = "8")]
+    pub only_queued: bool,
+    /// Asks for `totals`.
+    #[prost(bool, tag = "9")]
+    pub with_totals: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HistoryResponse {
@@ -1661,6 +1694,32 @@ pub struct HistoryResponse {
     /// The periods in which the disks and links of a majority were slow, oldest first.
     #[prost(message, repeated, tag = "13")]
     pub slow: ::prost::alloc::vec::Vec<SlowSpan>,
+    /// The live claims under the request's prefix, grouped by the next part of their names, up to a `/`. If all names share that
+    /// part, the part after it counts. The last item has the shared prefix, if some resources belong to no other item: those
+    /// without a further `/`, and those beyond the first 1,000 groups.
+    #[prost(message, repeated, tag = "14")]
+    pub totals: ::prost::alloc::vec::Vec<PrefixTotals>,
+    /// Whether `totals` and `only_queued` cover only the first 250,000 resources.
+    #[prost(bool, tag = "15")]
+    pub is_scan_truncated: bool,
+}
+/// The live claims under a prefix.
+#[cfg_attr(feature = "admin", derive(serde::Serialize))]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PrefixTotals {
+    #[prost(string, tag = "1")]
+    pub prefix: ::prost::alloc::string::String,
+    /// The number of resources with claims.
+    #[prost(uint64, tag = "2")]
+    pub resources: u64,
+    #[prost(uint64, tag = "3")]
+    pub leases: u64,
+    /// The number of waiting claims.
+    #[prost(uint64, tag = "4")]
+    pub waiting: u64,
+    /// The number of resources with waiting claims.
+    #[prost(uint64, tag = "5")]
+    pub queued_resources: u64,
 }
 /// A period that a node did not observe.
 #[cfg_attr(feature = "admin", derive(serde::Serialize))]
@@ -1748,6 +1807,10 @@ pub struct ClaimRecord {
     /// Whether a waiting claim is marked as disconnected.
     #[prost(bool, tag = "16")]
     pub is_disconnected: bool,
+    /// The authenticated name of the owner. Empty for an anonymous owner, and unless the caller has the `force` permission for the
+    /// resource.
+    #[prost(string, tag = "17")]
+    pub principal: ::prost::alloc::string::String,
 }
 /// A resource with live claims.
 #[cfg_attr(feature = "admin", derive(serde::Serialize))]

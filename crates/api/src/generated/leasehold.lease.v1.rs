@@ -916,6 +916,7 @@ pub struct ListRequest {
     #[prost(string, tag = "3")]
     pub page_token: ::prost::alloc::string::String,
     /// Lists the claims of this owner, such as "cn:worker" or "anonymous". That needs the `force` permission for the prefix, too.
+    /// A final `*` matches any suffix, and `*` alone lists all claims, including anonymous ones.
     /// Each item of the response is then one claim, in `lease`, `queue` or `lock_delays`, so a resource can appear many times. A
     /// page has at most 1,000 claims, and can be empty although more pages follow.
     #[prost(string, tag = "4")]
@@ -1018,6 +1019,9 @@ pub struct Event {
     /// said that the claim waits.
     #[prost(message, optional, tag = "16")]
     pub valid_for: ::core::option::Option<::prost_types::Duration>,
+    /// The authenticated name of the claim's owner, as in Lease. Only in a Watch, and only for a client with the `force` permission.
+    #[prost(string, tag = "17")]
+    pub principal: ::prost::alloc::string::String,
 }
 /// One attempt on a Session stream: a request, or a retry of one.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -333,6 +333,43 @@ pub struct StatusResponse {
     pub counter_count: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UsageRequest {
+    /// Counts only resources whose names start with this prefix. At most 256 bytes; empty for all resources.
+    #[prost(string, tag = "1")]
+    pub prefix: ::prost::alloc::string::String,
+    /// `next_page_token` of the previous response. Empty for the first call.
+    #[prost(string, tag = "2")]
+    pub page_token: ::prost::alloc::string::String,
+}
+/// The sums over the keys of one page. Add up the pages, because a prefix can appear in several of them.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct UsageResponse {
+    /// The prefixes that have a quota. A resource without a quota counts for its name up to the next `/`.
+    #[prost(message, repeated, tag = "1")]
+    pub prefixes: ::prost::alloc::vec::Vec<PrefixUsage>,
+    /// The bytes of all keys of this page.
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
+    /// Pass it as `page_token` to get the next page. Empty on the last page.
+    #[prost(string, tag = "3")]
+    pub next_page_token: ::prost::alloc::string::String,
+}
+/// The stored bytes of a prefix. Each key counts with its value, the name of its resource, and 64 more bytes.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PrefixUsage {
+    /// The prefix, or the name of a resource.
+    #[prost(string, tag = "1")]
+    pub prefix: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
+    /// The quota. 0 if there is none.
+    #[prost(uint64, tag = "3")]
+    pub quota_bytes: u64,
+    /// Whether the quota is the store's default, because the access file sets none.
+    #[prost(bool, tag = "4")]
+    pub is_default_quota: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PruneRequest {
     /// The prefix of the resource names: at most 256 bytes, without "#". Empty for all resources.
     #[prost(string, tag = "1")]
@@ -1505,6 +1542,30 @@ pub mod store_admin_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
+        /// Adds up the stored bytes under a prefix. One call examines up to 20,000 keys. Needs only the `inspect` permission.
+        pub async fn usage(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UsageRequest>,
+        ) -> std::result::Result<tonic::Response<super::UsageResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::PlainCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/leasehold.store.v1.StoreAdminService/Usage",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("leasehold.store.v1.StoreAdminService", "Usage"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -1582,6 +1643,11 @@ pub mod store_admin_service_server {
             &self,
             request: tonic::Request<super::PruneRequest>,
         ) -> std::result::Result<tonic::Response<super::PruneResponse>, tonic::Status>;
+        /// Adds up the stored bytes under a prefix. One call examines up to 20,000 keys. Needs only the `inspect` permission.
+        async fn usage(
+            &self,
+            request: tonic::Request<super::UsageRequest>,
+        ) -> std::result::Result<tonic::Response<super::UsageResponse>, tonic::Status>;
     }
     /// Backs up, restores, binds, repairs and prunes a store. `leasehold data` uses these calls.
     #[derive(Debug)]
@@ -1914,6 +1980,50 @@ pub mod store_admin_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = PruneSvc(inner);
+                        let codec = crate::PlainCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/leasehold.store.v1.StoreAdminService/Usage" => {
+                    #[allow(non_camel_case_types)]
+                    struct UsageSvc<T: StoreAdminService>(pub Arc<T>);
+                    impl<
+                        T: StoreAdminService,
+                    > tonic::server::UnaryService<super::UsageRequest> for UsageSvc<T> {
+                        type Response = super::UsageResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::UsageRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as StoreAdminService>::usage(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = UsageSvc(inner);
                         let codec = crate::PlainCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -184,6 +184,12 @@ fn settings(ends_per_entry: u64) -> Settings {
     }
 }
 
+fn name_of(caller: Caller) -> leasehold_types::PrincipalName {
+    let name =
+        if caller.is_principal() { format!("cn:{}", caller.number()) } else { String::new() };
+    leasehold_types::PrincipalName::new(&name).expect("a name")
+}
+
 /// Callers 1 and 2 are addresses, and the others are principals.
 fn caller_of(number: u64) -> Caller {
     if number < 3 { Caller::from_number(number) } else { Caller::principal(number) }
@@ -357,7 +363,8 @@ impl Scenario {
         }
         let (mut listed, mut start) = (0, None);
         while {
-            let (items, next) = self.restored.list_claims("", None, start.as_ref(), 1);
+            let (items, next) =
+                self.restored.list_claims("", |it| it.as_str().is_empty(), start.as_ref(), 1);
             (listed, start) = (listed + items.len(), next);
             start.is_some()
         } {}
@@ -435,7 +442,7 @@ impl Scenario {
                     ttl: LeaseTtl::from_ms(u64::from(*ttl)).expect("a ttl"),
                     wait: WaitLimit::from_ms(u64::from(*wait)).expect("a wait"),
                     caller: caller_of(*caller),
-                    principal: Default::default(),
+                    principal: name_of(caller_of(*caller)),
                     connection: leasehold_types::ConnectionTag(u32::from(*ttl % 3)),
                 };
                 self.requests.push(acquire.clone());
@@ -577,7 +584,7 @@ impl Scenario {
             9 => acquire.terms.hold_at_least = HoldTime::from_ms(7).expect("a time"),
             _ => {}
         }
-        Command::Acquire(acquire)
+        Command::Acquire(Acquire { principal: name_of(acquire.caller), ..acquire })
     }
 
     fn request(&self, pick: &Pick) -> RequestId {

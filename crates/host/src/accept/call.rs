@@ -20,6 +20,7 @@ use crate::accept::buffers::MemoryUser;
 use crate::accept::memory::Full;
 use crate::accept::slot::ConnectionSlot;
 use crate::accept::work::ITEM_WORK;
+use crate::issuers::credential::Credential;
 
 /// The extra memory of an idle streaming call, for its task and its queues.
 pub const STREAM_BYTES: usize = 14 << 10;
@@ -213,6 +214,8 @@ pub struct CallInfo {
     /// The bearer token that authenticated the client, if any. A stream must end when the token is
     /// revoked.
     pub bearer: Option<BearerHash>,
+    /// The token of an issuer that the client has presented, if any.
+    pub(crate) credential: Option<Arc<Credential>>,
     /// The client's address, if there is one.
     pub address: Option<IpAddr>,
     /// The caller and the connection, for limits and fair queues.
@@ -224,8 +227,14 @@ pub struct CallInfo {
 impl CallInfo {
     /// Describes an in-process call. The simulator attaches this to its requests.
     pub fn without_port(principal: Principal, bearer: Option<BearerHash>, source: Source) -> Self {
-        let source = Source { caller: principal.caller().unwrap_or(source.caller), ..source };
-        Self { principal, bearer, address: None, source, call: None }
+        let source = Source { caller: principal.team().unwrap_or(source.caller), ..source };
+        Self { principal, bearer, credential: None, address: None, source, call: None }
+    }
+
+    /// The same client, without the memory and the connection of its call.
+    #[must_use]
+    pub fn detached(self) -> Self {
+        Self { call: None, ..self }
     }
 
     /// Returns the info attached to a request. Defaults to an anonymous call from the node itself.

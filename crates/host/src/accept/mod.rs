@@ -8,6 +8,7 @@
 //! [`memory`], [`buffers`], [`unread`] and [`work`].
 
 mod answer;
+mod authenticate;
 pub(crate) mod buffers;
 pub(crate) mod call;
 mod connection;

@@ -14,12 +14,10 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::server::graceful::GracefulShutdown;
-use leasehold_access::{BearerHash, Principal, Rules};
+use leasehold_access::Principal;
 use leasehold_api::Problem;
 use leasehold_limits::Limit;
 use leasehold_limits::table::COMMON_MESSAGE_BYTES;
-use leasehold_net::Reloadable;
-use leasehold_types::AccessRefusal;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tonic::Status;
@@ -28,6 +26,7 @@ use tonic::codegen::http::{HeaderMap, HeaderValue, Request, Response, Version, h
 use tonic::transport::server::Connected;
 
 use crate::accept::answer::ResponseBody;
+use crate::accept::authenticate::authenticate;
 use crate::accept::call::{CallInfo, OpenCall, STREAM_BYTES};
 use crate::accept::connection::{Connection, Socket};
 use crate::accept::request::RequestBody;
@@ -36,6 +35,7 @@ use crate::accept::slot::SlotTable;
 use crate::accept::source::{ConnectionInfo, Remote, new_connection_source};
 use crate::accept::window::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
 use crate::gzip::{self, Inflater};
+use crate::protection::Protection;
 use crate::tls::handshake::handshake;
 use crate::tls::server::TlsServer;
 
@@ -144,8 +144,9 @@ pub struct PortOptions {
     /// Whether this port is only for cluster members. If so, a connection is closed after five
     /// seconds unless one of its calls was accepted or is still open.
     pub members_only: bool,
-    /// The access file, which lists the bearer tokens. Without it, they are ignored.
-    pub access: Option<Reloadable<Rules>>,
+    /// The access file, which lists the bearer tokens and the issuers. Without it, tokens are
+    /// ignored.
+    pub access: Option<Protection>,
 }
 
 /// Handles a non-gRPC request. The body is subject to the port's limits, and the extensions contain
@@ -247,39 +248,6 @@ impl Drop for CallHandler {
     fn drop(&mut self) {
         self.status.connections.fetch_sub(1, Ordering::Relaxed);
     }
-}
-
-/// Authenticates a request by its bearer token, or else by the connection's client certificate.
-fn authenticate(
-    headers: &HeaderMap,
-    connection: &ConnectionInfo,
-    access: Option<&Reloadable<Rules>>,
-) -> Result<CallInfo, AccessRefusal> {
-    let certified = connection.principal.get();
-    let bearer = access.and_then(|access| Some((access, headers.get("authorization")?)));
-    let (principal, bearer) = match bearer {
-        None => (certified.cloned().unwrap_or(Principal::ANONYMOUS), None),
-        Some((access, header)) => {
-            let refuse = |why: &str| AccessRefusal::NotAuthenticated { why: why.to_owned() };
-            if certified.is_none() {
-                return Err(refuse("it was sent over a connection without TLS; rotate it"));
-            }
-            let token = bearer_token(header);
-            let token = token.ok_or_else(|| refuse("the header is not \"Bearer TOKEN\""))?;
-            let token = BearerHash::of(token);
-            let owner = access.get().owner_of(&token).cloned();
-            let owner = owner.ok_or_else(|| refuse("the server's access file does not list it"))?;
-            (owner, Some(token))
-        }
-    };
-    let call = CallInfo::without_port(principal, bearer, connection.slot.source);
-    Ok(CallInfo { address: connection.address, ..call })
-}
-
-/// The token in an `Authorization` header. The scheme is case-insensitive (RFC 9110, section 11.1).
-fn bearer_token(header: &HeaderValue) -> Option<&[u8]> {
-    let (scheme, token) = header.as_bytes().split_at_checked("bearer ".len())?;
-    Some(token.trim_ascii()).filter(|it| scheme.eq_ignore_ascii_case(b"bearer ") && !it.is_empty())
 }
 
 /// The client's time limit for a call, from the header `grpc-timeout`: a number and a unit. A
@@ -436,16 +404,6 @@ impl CallHandler {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_scheme_of_a_bearer_token_is_case_insensitive() {
-        for text in ["Bearer aB", "bearer aB", "BEARER  aB"] {
-            assert_eq!(bearer_token(&HeaderValue::from_static(text)), Some(&b"aB"[..]), "{text}");
-        }
-        for text in ["", "aB", "Bearer", "Bearer  ", "BeareraB", "Basic aB"] {
-            assert_eq!(bearer_token(&HeaderValue::from_static(text)), None, "{text}");
-        }
-    }
 
     #[test]
     fn the_grpc_timeout_header_is_parsed_in_every_unit_and_ignored_if_malformed() {

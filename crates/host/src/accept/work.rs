@@ -18,6 +18,8 @@ use crate::accept::frames::FrameCounts;
 const CALL_WORK: usize = 1 << 10;
 /// An HTTP/1.1 call costs more, because it needs its own system calls and is not charged per frame.
 const HTTP1_CALL_WORK: usize = 4 * CALL_WORK;
+/// The work for parsing a token and checking its signature.
+pub(crate) const VERIFY_WORK: usize = 32 * CALL_WORK;
 const FRAME_WORK: usize = 64;
 const HEADER_BYTE_WORK: usize = 4;
 /// The work for one command of a session or one claim of a renewal.

@@ -285,6 +285,7 @@ impl Monitor {
         let tls = for_clients.filter_map(|(port, ..)| port.tls.as_ref());
         pb::DiagnoseResponse {
             principal: context.call.principal.to_string(),
+            inspectable: context.resources_with(Permission::Inspect).unwrap_or(vec![String::new()]),
             limit_refusals: self.limit_refusals(context, is_operator),
             client_certificates: tls.flat_map(|it| it.expiring.list(report.time_ms)).collect(),
             ..report
@@ -304,6 +305,7 @@ impl Monitor {
         if let Some(daemon) = self.daemon() {
             let protection = daemon.protection();
             report.access_digest = protection.access_digest();
+            report.issuers = protection.issuers.iter().flat_map(|it| it.report()).collect();
             report.accepts_plain_text = protection.accepts_plain_text;
             report.sync_p99_us = daemon.syncs().p99_us();
             limits = daemon.limits().await;

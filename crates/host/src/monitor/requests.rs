@@ -119,7 +119,9 @@ impl Monitor {
         }
         match problem {
             _ if problem.limit().is_some_and(|reached| reached.per_caller) => 1,
-            Problem::Fault(Fault::OtherCluster { .. }) => 1,
+            Problem::Fault(
+                Fault::OtherCluster { .. } | Fault::BearerExpired | Fault::BearerUnverified { .. },
+            ) => 1,
             Problem::Fault(_) => 2,
             _ => 1,
         }

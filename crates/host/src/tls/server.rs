@@ -78,7 +78,7 @@ impl TlsServer {
             let (certificates, key) =
                 pair.ok_or(BadTls::Missing("the certificate of the server"))?;
             let builder = ServerConfig::builder_with_provider(tls_server_provider());
-            let builder = builder.with_safe_default_protocol_versions()?;
+            let builder = builder.with_protocol_versions(leasehold_net::TLS_VERSIONS)?;
             let builder = match ca {
                 None => builder.with_no_client_auth(),
                 Some(roots) => {

@@ -6,7 +6,11 @@ use std::sync::Arc;
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
 use tokio_rustls::rustls::crypto::{CryptoProvider, SupportedKxGroup, ring};
+use tokio_rustls::rustls::{SupportedProtocolVersion, version::TLS13};
 use webpki::{EndEntityCert, KeyUsage};
+
+/// Only TLS 1.3. It is explicit, because another crate can enable the feature `tls12` of rustls.
+pub const VERSIONS: &[&SupportedProtocolVersion] = &[&TLS13];
 
 /// The certificates of a client or server, with the paths of their files.
 #[derive(Clone, Debug, Default)]

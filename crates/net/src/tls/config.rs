@@ -17,7 +17,7 @@ use tokio_rustls::rustls::{ClientConfig, Error, InconsistentKeys, RootCertStore}
 use webpki::KeyUsage;
 
 use crate::reload::{LoadError, Reloadable, redact_if_secret};
-use crate::tls::certificates::{CertificatesInUse, provider};
+use crate::tls::certificates::{CertificatesInUse, VERSIONS, provider};
 use crate::tls::dates::{check_ca_replacement, check_chain_replacement};
 use crate::tls::flaw::{CertificateFlaw, explain_handshake};
 use crate::tls::pem::{BadPem, certificates_from_pem, key_from_pem};
@@ -101,8 +101,7 @@ impl TlsClient {
         let config = load_tls(files, guard, move |pair, ca| {
             let roots = ca.ok_or(BadTls::Missing("the CA of the server's certificate"))?;
             let builder = ClientConfig::builder_with_provider(provider());
-            let builder =
-                builder.with_safe_default_protocol_versions()?.with_root_certificates(roots);
+            let builder = builder.with_protocol_versions(VERSIONS)?.with_root_certificates(roots);
             let mut config = match pair {
                 Some((certificates, key)) => builder.with_client_auth_cert(certificates, key)?,
                 None => builder.with_no_client_auth(),

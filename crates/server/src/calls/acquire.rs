@@ -7,7 +7,7 @@ use leasehold_access::{Permission, rpcs};
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::{Problem, lease_from_answer, waiting_from_answer};
 use leasehold_core::{Answer, Command, Outcome};
-use leasehold_host::{CallInfo, Context};
+use leasehold_host::Context;
 use leasehold_limits::QuotaPermit;
 use leasehold_raft::Proposal;
 use leasehold_types::{
@@ -204,8 +204,7 @@ impl Drop for DisconnectGuard<'_> {
 /// Waits until the client has lost its bearer token, or its permission to hold `resource`. The
 /// future does not keep the call's memory and connection.
 fn forbidden(mut context: Context, resource: ResourceName) -> impl Future<Output = ()> {
-    let CallInfo { principal, bearer, source, .. } = context.call;
-    context.call = CallInfo::without_port(principal, bearer, source);
+    context.call = context.call.detached();
     async move {
         while context.may(Permission::Hold, resource.as_str()) {
             context.rules_changed().await;
@@ -261,16 +260,20 @@ async fn wait_for_grant(
                 match context.authorize(&rpcs::ACQUIRE, claim.resource.as_str()) {
                     Ok(()) => {}
                     // The client may come back with a new bearer token.
-                    Err(refusal @ AccessRefusal::NotAuthenticated { .. }) => {
+                    Err(refusal @ Problem::Access(AccessRefusal::NotAuthenticated { .. })) => {
                         pipeline.disconnects.mark(&context.call, (claim.request, ANY_REQUEST));
-                        return Err(refusal.into());
+                        return Err(refusal);
+                    }
+                    Err(Problem::Fault(lapse)) => {
+                        pipeline.disconnects.mark(&context.call, (claim.request, ANY_REQUEST));
+                        return Err(outcome_unknown(&lapse));
                     }
                     Err(refusal) => {
                         let outcome = async { pipeline.withdraw(context, claim.request)?.await };
                         let answer = outcome.await.map_err(|fault| outcome_unknown(&fault))?.answer;
                         // Otherwise the claim was granted or ended meanwhile. Its event follows.
                         if matches!(answer, Answer::Cancelled { ended: Some(_) }) {
-                            return Err(refusal.into());
+                            return Err(refusal);
                         }
                     }
                 }

@@ -46,6 +46,10 @@ impl LeaseCommand for pb::RenewRequest {
     const RPC: Rpc = rpcs::RENEW;
     type Response = pb::RenewResponse;
 
+    fn has_token(&self) -> bool {
+        !self.tokens.is_empty()
+    }
+
     fn max_commit_delay(&self) -> Result<Duration, BadField> {
         max_commit_delay_from_wire(self)
     }
@@ -74,6 +78,10 @@ impl LeaseCommand for pb::RenewRequest {
 impl LeaseCommand for pb::ReleaseRequest {
     const RPC: Rpc = rpcs::RELEASE;
     type Response = pb::ReleaseResponse;
+
+    fn has_token(&self) -> bool {
+        true
+    }
 
     fn decode(self, _: &Pipeline, context: &Context) -> Result<Command, BadField> {
         let CheckedRelease { resource, token, work_stopped, is_abandoned } = self.try_into()?;

@@ -2,19 +2,21 @@
 
 use std::sync::Arc;
 
-use leasehold_access::Permission;
 use leasehold_access::rpcs::{self, Rpc};
+use leasehold_access::{Permission, Scope};
 use leasehold_api::pb::admin::v1::{self as pb, ClaimState};
 use leasehold_api::pb::lease::v1::StatusRequest;
 use leasehold_api::{Problem, kind_to_wire};
 use leasehold_core::{LeaseState, LeaseView, ResourceClaims, ResourceView};
 use leasehold_host::Context;
 use leasehold_types::{
-    BadField, ClaimAnswer, Fault, LeaseTime, SlotMap, WORKERS_INFIX, WorkerNote, group_of_worker,
-    resource_of_slot,
+    BadField, ClaimAnswer, Fault, LeaseTime, PrincipalName, ResourceName, SlotMap, WORKERS_INFIX,
+    WorkerNote, group_of_worker, resource_of_slot,
 };
 
 use crate::admission::Policy;
+use crate::calls::owners::Owners;
+use crate::calls::totals::{Overview, scan};
 use crate::history::View;
 use crate::pipeline::{Call, Pipeline};
 
@@ -101,19 +103,30 @@ impl Call for pb::HistoryRequest {
                 (format!("the slot {}", request.prefix), format!("its resource, {whole}"));
             return Err(BadField::new("prefix", got, allowed).into());
         }
+        let prefix = &request.prefix;
+        let scope = if request.exact { Scope::Resource(prefix) } else { Scope::Prefix(prefix) };
+        let owners = Owners::parse(&context, scope, &request.principal)?;
+        let is_wanted = |owner: &str| owners.as_ref().is_none_or(|it| it.include(owner));
         pipeline.admission.wait_for_large_response_turn(&context).await?;
+        let needs_scan = (request.with_totals || request.only_queued) && !request.exact;
+        let mut overview = match needs_scan && request.limit > 0 {
+            true => scan(&pipeline.node, prefix, RESOURCES_MAX + 1).await?,
+            false => Overview::default(),
+        };
+        let queued = request.only_queued.then(|| std::mem::take(&mut overview.queued));
         // Reads the state before the history, so that a lease that ends in between appears in both
         // rather than in neither.
         let live = match request.limit {
             0 => None,
-            _ => Some(read_live(pipeline, &request).await?),
+            _ => Some(read_live(pipeline, &request, queued).await?),
         };
         let mut answer = history.coverage(&request);
         let may_force = |resource: &str| context.may_see_principals(resource);
         let hidden = answer.forced_releases.iter_mut().filter(|it| !may_force(&it.resource));
         hidden.for_each(|forced| forced.principal.clear());
         let Some((now, mut live)) = live else { return Ok(answer) };
-        history.search(&request, &mut answer).await;
+        history.search(&request, is_wanted, &mut answer).await;
+        (answer.is_scan_truncated, answer.totals) = (overview.is_truncated, overview.totals());
         answer.more_resources = live.len() > RESOURCES_MAX;
         live.truncate(RESOURCES_MAX);
         let (times, ended) = (history.view(), answer.claims.len());
@@ -126,7 +139,7 @@ impl Call for pb::HistoryRequest {
                 };
                 held.state() == ClaimState::Held && answer.claims[..ended].iter().any(is_same)
             };
-            claims.retain(|claim| !has_ended(claim));
+            claims.retain(|claim| !has_ended(claim) && is_wanted(&claim.principal));
             answer.claims.extend(claims);
             answer.resources.push(pb::ResourceSummary {
                 resource: view.resource.to_string(),
@@ -137,21 +150,28 @@ impl Call for pb::HistoryRequest {
                 slot_map: slot_map.map(Into::into),
             });
         }
+        let named = answer.claims.iter_mut().filter(|it| !it.principal.is_empty());
+        named.filter(|it| !may_force(&it.resource)).for_each(|it| it.principal.clear());
         Ok(answer)
     }
 }
 
 /// The lease time and the resources in this node's state. Waits until the history has caught up
-/// with that state.
+/// with that state. With `only`, it reads just these resources.
 async fn read_live(
     pipeline: &Pipeline,
     request: &pb::HistoryRequest,
+    only: Option<Vec<ResourceName>>,
 ) -> Result<(LeaseTime, Vec<(ResourceView, ResourceClaims, Option<SlotMap>)>), Fault> {
     let pb::HistoryRequest { prefix, exact, skip_workers, .. } = request.clone();
     let read = move |state: &LeaseState| {
-        let (views, limit) = match exact {
-            true => (Vec::from_iter(state.get(&prefix)), LISTED_CLAIMS_MAX),
-            false => (list(state, &prefix, skip_workers), OVERVIEW_CLAIMS_MAX),
+        let (views, limit) = match only {
+            _ if exact => (Vec::from_iter(state.get(&prefix)), LISTED_CLAIMS_MAX),
+            Some(names) => (
+                names.iter().filter_map(|it| state.get(it.as_str())).collect(),
+                OVERVIEW_CLAIMS_MAX,
+            ),
+            None => (list(state, &prefix, skip_workers), OVERVIEW_CLAIMS_MAX),
         };
         let mut budget = SlotMap::LEASES_MAX;
         let live = views.into_iter().map(|view| {
@@ -202,7 +222,7 @@ fn live_claims(
     now: LeaseTime,
     times: &View<'_>,
 ) -> Vec<pb::ClaimRecord> {
-    let record = |claim: &ClaimAnswer, lasted_ms: u64| {
+    let record = |claim: &ClaimAnswer, principal: &PrincipalName, lasted_ms: u64| {
         let (since, deadline) = (now.0.saturating_sub(lasted_ms), now.plus_ms(claim.valid_for_ms));
         let renewed = deadline.0.saturating_sub(claim.ttl.as_ms()).max(since);
         let (state, token) = match claim.state {
@@ -213,6 +233,7 @@ fn live_claims(
         pb::ClaimRecord {
             resource: claim.resource.to_string(),
             holder: claim.holder.to_string(),
+            principal: principal.to_string(),
             token,
             kind,
             slot: claim.slot,
@@ -228,14 +249,17 @@ fn live_claims(
         }
     };
     let held = view.lease.iter().chain(&resource_claims.others).map(|lease| {
-        let LeaseView { claim, note, held_for_ms, .. } = lease;
-        pb::ClaimRecord { note: note.to_string(), ..record(claim, *held_for_ms) }
+        let LeaseView { claim, note, principal, held_for_ms } = lease;
+        pb::ClaimRecord { note: note.to_string(), ..record(claim, principal, *held_for_ms) }
     });
-    let waiting =
-        resource_claims.waiting.iter().map(|(claim, _, waited_ms)| record(claim, *waited_ms));
+    let waiting = resource_claims
+        .waiting
+        .iter()
+        .map(|(claim, owner, waited_ms)| record(claim, owner, *waited_ms));
     let closed = resource_claims.lock_delays.iter().map(|lease| pb::ClaimRecord {
         resource: view.resource.to_string(),
         holder: lease.holder.to_string(),
+        principal: lease.principal.to_string(),
         token: lease.token.get(),
         slot: lease.slot,
         state: ClaimState::LockDelay.into(),

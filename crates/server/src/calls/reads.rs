@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold_access::Scope;
 use leasehold_access::rpcs::{self, Rpc};
-use leasehold_access::{Permission, Principal, Scope};
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::{
     CheckedList, Problem, claim_page_token, duration_from_ms, lease_from_answer,
@@ -13,11 +13,11 @@ use leasehold_api::{
 use leasehold_core::{LeaseState, LeaseView, ResourceClaims, ResourceView};
 use leasehold_host::Context;
 use leasehold_types::{
-    BadField, Caller, ClaimAnswer, ClaimState, Fault, PAGE_BYTES_MAX, PrincipalName, RequestId,
-    ResourceName, SlotMap,
+    ClaimAnswer, ClaimState, Fault, PAGE_BYTES_MAX, PrincipalName, RequestId, ResourceName, SlotMap,
 };
 
 use crate::admission::Policy;
+use crate::calls::owners::Owners;
 use crate::pipeline::{Call, Pipeline};
 
 /// Maximum number of other holders and of waiting claims in the response to a Get.
@@ -75,20 +75,12 @@ impl Call for pb::ListRequest {
         pipeline: &Arc<Pipeline>,
         context: Context,
     ) -> Result<Self::Response, Problem> {
-        let mut owner = None;
-        if !self.principal.is_empty() {
-            context.require(Permission::Force, Scope::Prefix(&self.prefix))?;
-            if self.principal.ends_with('*') {
-                let got = format!("{:?}", format!("{:.256}", self.principal));
-                return Err(BadField::new("principal", got, "an exact name, without `*`").into());
-            }
-            owner = Some(Principal::new(&self.principal)?.caller());
-        }
+        let owners = Owners::parse(&context, Scope::Prefix(&self.prefix), &self.principal)?;
         let list = self.try_into()?;
         catch_up(pipeline, &context).await?;
         pipeline.admission.wait_for_large_response_turn(&context).await?;
-        Ok(match owner {
-            Some(owner) => list_claims(pipeline, &context, list, owner).await?,
+        Ok(match owners {
+            Some(owners) => list_claims(pipeline, &context, list, owners).await?,
             None => list_resources(pipeline, &context, list).await?,
         })
     }
@@ -125,16 +117,17 @@ async fn list_resources(
     Ok(page)
 }
 
-/// One page of the claims of `owner`, or of anonymous clients.
+/// One page of the claims of `owners`.
 async fn list_claims(
     pipeline: &Pipeline,
     context: &Context,
     CheckedList { prefix, page_size, after, position }: CheckedList,
-    owner: Option<Caller>,
+    owners: Owners,
 ) -> Result<pb::ListResponse, Fault> {
     let read = move |state: &LeaseState| {
         let (start, limit) = (after.map(|name| (name, position)), page_size.min(PAGE_CLAIMS_MAX));
-        (state.list_claims(&prefix, owner, start.as_ref(), limit), empty_page(state))
+        let is_wanted = |owner: &PrincipalName| owners.include(owner.as_str());
+        (state.list_claims(&prefix, is_wanted, start.as_ref(), limit), empty_page(state))
     };
     let ((items, next), page) = pipeline.node.query(read).await?;
     let items = items.iter().map(|(view, claims)| taken_resource_to_wire(context, view, claims));

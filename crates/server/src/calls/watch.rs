@@ -152,6 +152,11 @@ impl Cursor {
         let times = history.view();
         let to_wire = |it: &Event| pb::Event {
             time: Some(timestamp_from_ms(times.time_of(it.at))),
+            principal: match it.principal.as_str() {
+                "" => String::new(),
+                name if self.context.may_see_principals(it.resource.as_str()) => name.to_owned(),
+                _ => String::new(),
+            },
             ..event_to_wire(it)
         };
         Ok((events.into_iter().map(to_wire).collect(), reached))

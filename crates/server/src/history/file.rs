@@ -114,7 +114,7 @@ impl History {
 
 fn record(saved: &pb::ClaimRecord) -> Result<Record, BadField> {
     Ok(Record {
-        names: Names::new(&saved.resource, &saved.holder),
+        names: Names::new(&saved.resource, &saved.holder, &saved.principal),
         token: FencingToken::from_wire(saved.token)?,
         kind: kind_from_wire(saved.kind, saved.slots)?,
         slot: saved.slot,
@@ -140,6 +140,7 @@ mod tests {
         let saved = pb::ClaimRecord {
             resource: "pool".into(),
             holder: "ann".into(),
+            principal: "cn:ann".into(),
             token: 1,
             kind: LeaseKind::Slot.into(),
             slot: Some(2),

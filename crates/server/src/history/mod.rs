@@ -56,25 +56,31 @@ struct Record {
     is_revoked: bool,
 }
 
-/// The resource and the holder, in one allocation. They are copied, because the originals would pin
-/// their heap pages and cause fragmentation.
+/// The resource, the holder and the principal, in one allocation. They are copied, because the
+/// originals would pin their heap pages and cause fragmentation.
 #[derive(Clone, Debug)]
 struct Names {
-    both: Box<str>,
-    resource_len: usize,
+    all: Box<str>,
+    /// Where the holder and the principal begin.
+    starts: [u32; 2],
 }
 
 impl Names {
-    fn new(resource: &str, holder: &str) -> Self {
-        Self { both: [resource, holder].concat().into(), resource_len: resource.len() }
+    fn new(resource: &str, holder: &str, principal: &str) -> Self {
+        let starts = [resource.len(), resource.len() + holder.len()].map(|at| at as u32);
+        Self { all: [resource, holder, principal].concat().into(), starts }
     }
 
     fn resource(&self) -> &str {
-        &self.both[..self.resource_len]
+        &self.all[..self.starts[0] as usize]
     }
 
     fn holder(&self) -> &str {
-        &self.both[self.resource_len..]
+        &self.all[self.starts[0] as usize..self.starts[1] as usize]
+    }
+
+    fn principal(&self) -> &str {
+        &self.all[self.starts[1] as usize..]
     }
 }
 
@@ -187,7 +193,11 @@ impl History {
             let late = if state.late.is_empty() { None } else { state.late.remove(&event.request) };
             let late = late.filter(|(at, _)| *at > before(event.details.ttl_ms.into()));
             let record = Record {
-                names: Names::new(event.resource.as_str(), event.holder.as_str()),
+                names: Names::new(
+                    event.resource.as_str(),
+                    event.holder.as_str(),
+                    event.principal.as_str(),
+                ),
                 token,
                 kind: event.lease_kind,
                 slot: event.slot,
@@ -213,6 +223,7 @@ impl History {
     fn log(&self, record: &Record, leader: bool) {
         let (Record { names, ttl_ms, .. }, token) = (record, record.token.get());
         let (resource, holder) = (names.resource(), names.holder());
+        let principal = Some(names.principal()).filter(|it| !it.is_empty());
         let prefixes = &self.monitor.prefixes;
         let prefix = prefixes.labels().nth(prefixes.group_of(resource));
         let how = match record.state {
@@ -221,8 +232,8 @@ impl History {
             _ => "expired",
         };
         tracing::info!(
-            name: INCIDENT, target: "audit", %resource, %holder, token, ttl_ms, prefix, leader,
-            "a lease {how}"
+            name: INCIDENT, target: "audit", %resource, %holder, principal, token, ttl_ms, prefix,
+            leader, "a lease {how}"
         );
     }
 
@@ -388,6 +399,7 @@ impl Record {
         pb::ClaimRecord {
             resource: self.names.resource().to_owned(),
             holder: self.names.holder().to_owned(),
+            principal: self.names.principal().to_owned(),
             token: self.token.get(),
             kind,
             slot: self.slot,

@@ -49,8 +49,13 @@ impl History {
         groups.flat_map(|group| [2 * group, 2 * group + 1])
     }
 
-    /// Adds the ended leases to a response.
-    pub(crate) async fn search(&self, request: &HistoryRequest, answer: &mut pb::HistoryResponse) {
+    /// Adds the ended leases whose owners `is_wanted` accepts to a response.
+    pub(crate) async fn search(
+        &self,
+        request: &HistoryRequest,
+        is_wanted: impl Fn(&str) -> bool,
+        answer: &mut pb::HistoryResponse,
+    ) {
         let limit = request.limit as usize;
         let mut found = [Vec::new(), Vec::new()];
         for ring in self.rings_for(request).collect::<Vec<_>>() {
@@ -66,6 +71,7 @@ impl History {
                     let start = end.saturating_sub(RECORDS_PER_TURN).max(first);
                     let matches = records.range(start..end).rev().filter(|record| {
                         request.covers(record.names.resource())
+                            && is_wanted(record.names.principal())
                             && view.time_of(record.granted) <= request.to_ms
                     });
                     let matches: Vec<_> = matches.take(room).cloned().collect();

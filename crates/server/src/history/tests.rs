@@ -37,6 +37,7 @@ fn end_of(n: u64) -> Change {
         holder: Holder::new("h").unwrap(),
         request: RequestId::HIDDEN,
         kind: EventKind::Ended { token: FencingToken::new(n), why },
+        principal: Default::default(),
         lease_kind: Default::default(),
         note: Default::default(),
         slot: None,
@@ -62,10 +63,10 @@ async fn check(history: &History, booted: u64) {
             from_ms,
             to_ms,
             limit,
-            skip_workers: false,
+            ..Default::default()
         };
         let mut answer = history.coverage(&request);
-        history.search(&request, &mut answer).await;
+        history.search(&request, |_| true, &mut answer).await;
         assert_eq!((answer.since_ms - booted, answer.more_leases), (since, more), "{request:?}");
         let found = answer.claims.iter().filter(|it| it.token > since);
         let found = found.map(|it| [it.since_ms, it.renewed_ms, it.end_ms].map(|ms| ms - booted));

@@ -134,6 +134,7 @@ impl Model {
             holder: Holder::new("h").expect("a holder"),
             request,
             kind,
+            principal: Default::default(),
             lease_kind: Default::default(),
             note: Default::default(),
             slot: None,

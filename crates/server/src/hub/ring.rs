@@ -166,6 +166,7 @@ pub(super) mod tests {
             holder: Holder::new("h").expect("a good holder"),
             request: request(number),
             kind: EventKind::Ended { token: None, why: EndReason::Cancelled },
+            principal: Default::default(),
             lease_kind: Default::default(),
             note: Default::default(),
             slot: None,

@@ -184,7 +184,7 @@ async fn only_an_operator_sees_which_other_client_has_reached_a_limit() {
     for (may, other) in [("'hold', 'inspect'", ""), ("'force'", "cn:ann"), ("'admin'", "cn:ann")] {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, rules(may)).unwrap();
-        let protection = Protection::load(Some(file.path()), false).unwrap();
+        let protection = Protection::load(Some(file.path()), None, false).unwrap();
         let report = monitor.diagnose(&protection.context(&tonic::Request::new(()))).await;
         let shown = report.limit_refusals.iter().map(|it| (&*it.client, it.count));
         assert_eq!(Vec::from_iter(shown), [("anonymous", 1), (other, 2)], "{may}");

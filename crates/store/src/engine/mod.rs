@@ -84,6 +84,17 @@ pub(crate) trait Engine: Debug + Send + Sync {
     /// The prefixes whose floor is at most `floor`, in order.
     async fn pruned_prefixes(&self, floor: FencingToken) -> Result<Vec<String>, Fault>;
 
+    /// The sizes of the next keys after a resource and a key, for the resources below `end`.
+    async fn sizes(
+        &self,
+        source: Source,
+        after: (String, String),
+        end: String,
+    ) -> Result<Sizes, Fault>;
+
+    /// The quota in bytes of a team's prefix, unless the access file sets one. `None` is unlimited.
+    fn default_quota(&self) -> Option<u64>;
+
     /// The main limits, and how much of each is in use.
     async fn limits(&self) -> Vec<(Limit, usize)>;
 
@@ -104,6 +115,20 @@ pub(crate) enum Lookup {
     Page(Page),
     /// The read's token is above the high-water mark. Apply this request, then read again.
     RaiseFirst(Request),
+}
+
+/// The result of [`Engine::sizes`].
+#[derive(Debug, Default)]
+pub(crate) struct Sizes {
+    /// Resources in order, each with the bytes that its keys on this page count against a quota.
+    pub(crate) resources: Vec<(String, u64)>,
+    /// The last resource and key, if the page is full.
+    pub(crate) next: Option<(String, String)>,
+}
+
+impl Sizes {
+    /// The number of keys on a full page.
+    pub(crate) const KEYS_MAX: usize = 20_000;
 }
 
 /// A consistent snapshot of a store.

@@ -163,6 +163,10 @@ impl StoreAdminService for Service {
     async fn prune(&self, request: Request<pb::PruneRequest>) -> Reply<pb::PruneResponse> {
         self.call(request).await
     }
+
+    async fn usage(&self, request: Request<pb::UsageRequest>) -> Reply<pb::UsageResponse> {
+        self.call(request).await
+    }
 }
 
 #[tonic::async_trait]

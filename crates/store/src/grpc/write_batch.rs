@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use futures_util::stream::{self, StreamExt};
-use leasehold_access::rpcs::STORE_WRITE_BATCH;
 use leasehold_api::pb::store::v1 as pb;
 use leasehold_api::pb::store::v1::write_result::Result as Written;
 use leasehold_api::pb::store::v1::write_stream_response::Result as Answer;
@@ -22,7 +21,7 @@ pub(super) async fn serve(
     context: Context,
     batch: pb::WriteBatchRequest,
 ) -> Result<Vec<pb::WriteResult>, Problem> {
-    context.authorize(&STORE_WRITE_BATCH, "")?;
+    write_stream::authorize(&context)?;
     check_write_batch_size(&batch)?;
     // The writes stay in memory while the queue is full, and no other limit counts them then.
     let decoded = |it: &pb::WriteRequest| size_of_val(it) + size_of_val(&*it.mutations);

@@ -9,12 +9,12 @@ use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, FutureExt, poll_immediate};
 use futures_util::stream::{BoxStream, StreamExt, try_unfold};
-use leasehold_access::rpcs::STORE_WRITE_STREAM;
+use leasehold_access::{Permission, Scope};
 use leasehold_api::pb::store::v1 as pb;
 use leasehold_api::pb::store::v1::write_stream_response::Result as Answer;
 use leasehold_api::{Failure, Problem};
 use leasehold_host::{Context, HeldBytes, STREAM_BYTES};
-use leasehold_types::{BadField, Fault, ResourceName};
+use leasehold_types::{AccessRefusal, BadField, Fault, ResourceName};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
@@ -57,7 +57,7 @@ pub(super) fn serve(
     context: Context,
     requests: Requests,
 ) -> Result<Answers, Problem> {
-    context.authorize(&STORE_WRITE_STREAM, "")?;
+    authorize(&context)?;
     context.call.add_overhead(STREAM_BYTES)?;
     let end = end(context.clone(), stopping).boxed();
     let shared = Arc::new((pipeline.clone(), context));
@@ -100,10 +100,21 @@ async fn end(mut context: Context, stopping: CancellationToken) -> Problem {
             () = stopping.cancelled() => return Fault::ShuttingDown.into(),
             () = context.rules_changed() => {}
         }
-        if let Err(refusal) = context.authorize(&STORE_WRITE_STREAM, "") {
-            return refusal.into();
+        match authorize(&context) {
+            Ok(()) => {}
+            // After this refusal, a client knows that the store has answered all writes that it has
+            // read. So it sends the others again, on a stream with its current token.
+            Err(Problem::Fault(lapse)) => {
+                return AccessRefusal::NotAuthenticated { why: lapse.to_string() }.into();
+            }
+            Err(refusal) => return refusal,
         }
     }
+}
+
+/// Checks that the client has any permission. The refusal names the one that a write needs.
+pub(super) fn authorize(context: &Context) -> Result<(), Problem> {
+    context.require(Permission::Write, Scope::AnyPermission)
 }
 
 impl Reader {
@@ -140,7 +151,8 @@ impl Reader {
             return Err(broken_stream().into());
         }
         let (pipeline, context) = &*self.shared;
-        let (request, resource, testimony) = write.with_testimony(pipeline, context).await;
+        let (request, resource, testimony) =
+            write.with_testimony(pipeline, context).await.inspect_err(|_| self.is_broken = true)?;
         // The engine refuses the queued writes of an earlier run.
         if let Testimony::Real { run } = testimony
             && *self.run.get_or_insert(run) != run

@@ -10,8 +10,8 @@ use leasehold_api::pb::store::v1 as pb;
 use leasehold_fence::{Floor, Mark};
 use leasehold_host::{AuditGuard, Context};
 use leasehold_types::{
-    AccessRefusal, BadField, CheckedMutation, CheckedStoreGet, CheckedStoreList, CheckedWrite,
-    ClusterId, FencingToken, GrantProof, MutationKind, ResourceName, check_prune_prefix, within,
+    BadField, CheckedMutation, CheckedStoreGet, CheckedStoreList, CheckedWrite, ClusterId,
+    FencingToken, GrantProof, MutationKind, ResourceName, check_prune_prefix, within,
 };
 
 use super::fenced::{Fenced, FencedWrite};
@@ -30,7 +30,7 @@ impl Call for pb::WriteRequest {
     type Operation = FencedWrite;
     type Response = pb::WriteResponse;
 
-    fn authorize(&self, context: &Context) -> Result<(), AccessRefusal> {
+    fn authorize(&self, context: &Context) -> Result<(), Problem> {
         context.authorize(&Self::RPC, &self.resource)
     }
 
@@ -69,7 +69,7 @@ impl Call for pb::GetRequest {
     type Operation = Fenced<Query>;
     type Response = pb::GetResponse;
 
-    fn authorize(&self, context: &Context) -> Result<(), AccessRefusal> {
+    fn authorize(&self, context: &Context) -> Result<(), Problem> {
         authorize_read(context, &Self::RPC, &self.resource, self.token)
     }
 
@@ -101,7 +101,7 @@ impl Call for pb::ListRequest {
     type Operation = Fenced<Query>;
     type Response = pb::ListResponse;
 
-    fn authorize(&self, context: &Context) -> Result<(), AccessRefusal> {
+    fn authorize(&self, context: &Context) -> Result<(), Problem> {
         authorize_read(context, &Self::RPC, &self.resource, self.token)
     }
 
@@ -212,7 +212,7 @@ impl Call for pb::PruneRequest {
     type Operation = Prune;
     type Response = pb::PruneResponse;
 
-    fn authorize(&self, context: &Context) -> Result<(), AccessRefusal> {
+    fn authorize(&self, context: &Context) -> Result<(), Problem> {
         context.authorize(&Self::RPC, &self.prefix)
     }
 
@@ -366,7 +366,7 @@ fn authorize_read(
     rpc: &Rpc,
     resource: &str,
     token: Option<u64>,
-) -> Result<(), AccessRefusal> {
+) -> Result<(), Problem> {
     context.authorize(rpc, resource)?;
     token.map_or(Ok(()), |_| context.require(Permission::Write, Scope::Resource(resource)))
 }

@@ -8,7 +8,7 @@ use leasehold_api::Problem;
 use leasehold_api::pb::admin::v1 as pb;
 use leasehold_host::{Context, Daemon, INCIDENT, Protection, Scrape, Timer};
 use leasehold_limits::Limit;
-use leasehold_types::{AccessRefusal, BadField, Source, StoreRefusal, resource_of_slot};
+use leasehold_types::{BadField, Source, StoreRefusal, resource_of_slot};
 use tokio::sync::oneshot;
 
 use super::{Answer, Call, Operation, Pipeline};
@@ -82,7 +82,7 @@ impl Pipeline {
 
     /// Runs work of the engine on the store's own runtime, because a connection to the database is
     /// tied to the runtime that has opened it. `None` if the work takes too long.
-    async fn run_on_engine<T: Send + 'static>(
+    pub(super) async fn run_on_engine<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> Option<T> {
@@ -184,6 +184,7 @@ impl Operation for pb::DiagnoseRequest {
             unready,
             cluster_error,
             has_cluster_gone_back,
+            full_prefixes: pipeline.full_prefixes(context).await,
             ..pipeline.monitor.diagnose(context).await
         })
     }
@@ -218,7 +219,7 @@ impl Call for pb::HistoryRequest {
     type Response = pb::HistoryResponse;
 
     /// A request for the history of one resource needs permission only for that resource.
-    fn authorize(&self, context: &Context) -> Result<(), AccessRefusal> {
+    fn authorize(&self, context: &Context) -> Result<(), Problem> {
         context.authorize(if self.exact { &rpcs::GET } else { &Self::RPC }, &self.prefix)
     }
 

@@ -42,12 +42,14 @@ impl FencedWrite {
         self,
         pipeline: &Pipeline,
         context: &Context,
-    ) -> (Request, ResourceName, Testimony) {
+    ) -> Result<(Request, ResourceName, Testimony), Problem> {
         let Self { operation: write, proof } = self;
         let (resource, token, caller) = (write.resource.clone(), write.token, context.caller());
         let presented = Presented { resource: &resource, token, proof, caller, is_write: true };
         let testimony = pipeline.witness.testify(&presented).await;
-        (Request::Write(write, testimony.confirmation()), resource, testimony)
+        let quotas = pipeline.quotas_of(write.resource.as_str());
+        let allowance = pipeline.meter.reserve(context.source(), &write, &quotas).await?;
+        Ok((Request::Write(write, testimony.confirmation(), allowance), resource, testimony))
     }
 }
 
@@ -55,7 +57,7 @@ impl Operation for FencedWrite {
     type Answer = WriteResult;
 
     async fn run(self, pipeline: &Pipeline, context: &Context) -> Result<WriteResult, Problem> {
-        let (request, resource, testimony) = self.with_testimony(pipeline, context).await;
+        let (request, resource, testimony) = self.with_testimony(pipeline, context).await?;
         let outcome =
             pipeline.store.apply(context.source(), request).await.map(RequestResult::into_write);
         outcome.map_err(|problem| pipeline.explain(context, &resource, testimony, problem))

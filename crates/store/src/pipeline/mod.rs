@@ -11,6 +11,7 @@
 mod calls;
 mod diagnostics;
 mod fenced;
+mod usage;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,12 +23,11 @@ use leasehold_host::{AuditGuard, Context, Monitor, Protection};
 use leasehold_limits::table::{STORE_BACKUPS, STORE_READS_WAITING};
 use leasehold_limits::{FairSemaphore, Quota};
 use leasehold_net::CLUSTER_ID_HEADER;
-use leasehold_types::{
-    AccessRefusal, BadField, ClusterId, RESOURCE_NAME_BYTES_MAX, StoreRefusal, exit_code,
-};
+use leasehold_types::{BadField, ClusterId, RESOURCE_NAME_BYTES_MAX, StoreRefusal, exit_code};
 use parking_lot::Mutex;
 
 use crate::execution::Execution;
+use crate::meter::Meter;
 use crate::rules::{
     LowerFloor, Prune, PruneResult, Request, RequestResult, Reset, Restore, RestoreStep,
     check_cluster,
@@ -49,7 +49,7 @@ pub(crate) trait Call: Send {
     type Operation: Operation;
     type Response;
 
-    fn authorize(&self, context: &Context) -> Result<(), AccessRefusal> {
+    fn authorize(&self, context: &Context) -> Result<(), Problem> {
         context.authorize(&Self::RPC, "")
     }
 
@@ -108,6 +108,7 @@ impl RequestInfo {
 pub(crate) struct Pipeline {
     pub(crate) store: Store,
     witness: Arc<Witness>,
+    meter: Arc<Meter>,
     pub(crate) protection: Protection,
     monitor: Arc<Monitor>,
     /// The runtime of the store's tasks. `None` in a simulation.
@@ -133,6 +134,7 @@ impl Pipeline {
         let is_real = matches!(store.execution, Execution::Threads);
         let pipeline = Arc::new(Self {
             runtime: tokio::runtime::Handle::try_current().ok().filter(|_| is_real),
+            meter: Arc::new(Meter::new(store.engine.clone())),
             store,
             witness,
             protection,
@@ -259,6 +261,7 @@ impl Operation for Request {
         let outcome = pipeline.store.apply(context.source(), self).await;
         if binds {
             pipeline.witness.on_rebound();
+            pipeline.meter.clear();
         }
         outcome
     }

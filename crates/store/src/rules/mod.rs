@@ -6,6 +6,7 @@
 //! high-water [`Mark`], and the token's [`Confirmation`]. Then all its mutations are checked before
 //! the first is applied. So a refused request does not modify the shared transaction.
 
+pub(crate) mod allowance;
 pub(crate) mod answer;
 mod counter;
 mod entry;
@@ -143,7 +144,7 @@ pub(crate) fn decide<'a>(
     mut find: impl FnMut(&str) -> Result<Option<ValueStat>, StorageFault>,
 ) -> Result<Decision<'a>, StorageFault> {
     let cluster_id = match request {
-        Request::Write(CheckedWrite { cluster_id, .. }, _) | Request::Raise { cluster_id, .. } => {
+        Request::Write(CheckedWrite { cluster_id, .. }, ..) | Request::Raise { cluster_id, .. } => {
             cluster_id.as_ref()
         }
         Request::Prune(prune) => Some(&prune.cluster_id),
@@ -177,7 +178,7 @@ pub(crate) fn decide<'a>(
         return Ok(Decision::Answer(Err(refusal_of(unconfirmed))));
     }
     let before = record.revision.max(metadata.first_revision);
-    if let Request::Write(write, _) = request
+    if let Request::Write(write, ..) = request
         && has_concurrent_write(write, before, &mut find)?
     {
         return Ok(Decision::Answer(Err(StoreRefusal::ConcurrentWrite { revision: before })));
@@ -192,11 +193,14 @@ pub(crate) fn decide<'a>(
     }
     let mut new = Record { mark, revision: before, answer: StoredAnswer::Nothing, ..*record };
     let (mut outcome, mut values) = (Ok(WriteResult { mark, revision: before }), None);
-    if let Request::Write(write, _) = request {
+    if let Request::Write(write, _, allowance) = request {
         let revision = before.checked_add(1).ok_or(StorageFault::Exhausted("revision"))?;
         let checksum = checksum(&write.mutations);
-        new.answer = match check(&write.mutations, revision, find)? {
+        new.answer = match check(&write.mutations, revision, &mut find)? {
             Ok(stats) => {
+                if let Err(refusal) = allowance.check(write.resource.as_str(), &stats, find)? {
+                    return Ok(Decision::Answer(Err(refusal)));
+                }
                 outcome = Ok(WriteResult { mark, revision });
                 (values, new.revision) = (Some((write, stats)), revision);
                 StoredAnswer::Written { checksum, revision }

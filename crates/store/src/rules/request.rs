@@ -6,6 +6,7 @@ use leasehold_types::{
     CheckedMutation, CheckedWrite, ClusterId, FencingToken, MutationKind, StoreRefusal,
 };
 
+use super::allowance::Allowance;
 use super::counter::CounterChange;
 use super::entry::BackupEntry;
 use super::restore::{Restore, RestoreStep};
@@ -16,7 +17,7 @@ const OVERHEAD_BYTES: usize = 256;
 #[derive(Clone, Debug)]
 pub(crate) enum Request {
     /// Raise the high-water mark and change data.
-    Write(CheckedWrite, Confirmation),
+    Write(CheckedWrite, Confirmation, Allowance),
     /// Raise the high-water mark only. A read with a token needs this.
     Raise {
         resource: String,
@@ -167,7 +168,7 @@ impl Request {
     }
 
     pub(crate) fn mutations(&self) -> &[CheckedMutation] {
-        if let Self::Write(write, _) = self { &write.mutations } else { &[] }
+        if let Self::Write(write, ..) = self { &write.mutations } else { &[] }
     }
 
     /// Whether the request adds no value data to the store.
@@ -179,7 +180,7 @@ impl Request {
     /// The request's resource. Empty for a store-wide request.
     pub(crate) fn resource(&self) -> &str {
         match self {
-            Self::Write(write, _) => write.resource.as_str(),
+            Self::Write(write, ..) => write.resource.as_str(),
             Self::Raise { resource, .. } | Self::Reset(Reset { resource, .. }) => resource,
             Self::Adopt { .. }
             | Self::Prune(..)
@@ -193,7 +194,7 @@ impl Request {
     pub(crate) fn token(&self) -> FencingToken {
         const SMALLEST: FencingToken = FencingToken::new(1).expect("1 is not 0");
         match self {
-            Self::Write(write, _) => write.token,
+            Self::Write(write, ..) => write.token,
             Self::Raise { token, .. }
             | Self::Adopt { first_token: token, .. }
             | Self::Prune(Prune { floor: token, .. })
@@ -206,14 +207,14 @@ impl Request {
 
     pub(super) const fn confirmation(&self) -> Confirmation {
         match self {
-            Self::Write(_, confirmation) | Self::Raise { confirmation, .. } => *confirmation,
+            Self::Write(_, confirmation, _) | Self::Raise { confirmation, .. } => *confirmation,
             _ => Confirmation::Unneeded,
         }
     }
 
     /// 0 if the request has no sequence.
     pub(crate) fn sequence(&self) -> u64 {
-        if let Self::Write(write, _) = self { write.sequence } else { 0 }
+        if let Self::Write(write, ..) = self { write.sequence } else { 0 }
     }
 }
 

@@ -31,7 +31,7 @@ async fn back_up(storage: Storage, meanwhile: Request) -> Vec<pb::BackupResponse
     let second = backup().await.expect("one client gets half of `backups_max`");
     assert_eq!(backup().await.err().map(|it| it.reason()), Some("QUEUE_FULL"));
     drop(second);
-    let Request::Write(meanwhile, _) = meanwhile else { unreachable!("a write") };
+    let Request::Write(meanwhile, ..) = meanwhile else { unreachable!("a write") };
     store.write(meanwhile).await.expect("accepted");
     let parts = parts.try_collect().await.expect("reads");
     store.stop().await.expect("closes");
@@ -71,7 +71,7 @@ async fn a_restored_store_has_the_values_of_the_backup_and_refuses_all_earlier_t
     // tokens and versions.
     for (resource, token) in (1..=8).flat_map(|token| [("c", token), ("d", token)]) {
         let mut many = write(resource, token, 0, []);
-        let Request::Write(CheckedWrite { mutations, .. }, _) = &mut many else { unreachable!() };
+        let Request::Write(CheckedWrite { mutations, .. }, ..) = &mut many else { unreachable!() };
         let key = |number| format!("{}/{number}", 9 - token);
         mutations.extend((0..800).map(|number| put(&key(number), &long[..number % 40])));
         apply(&mut store, many).expect("accepted");

@@ -10,6 +10,7 @@ mod model;
 mod opening;
 mod power_cuts;
 mod prune;
+mod quotas;
 mod random;
 mod restore;
 mod rules;
@@ -45,7 +46,6 @@ fn options() -> Options {
         cluster_id: None,
         resources_max: 1_000,
         resources_per_client_max: 0,
-        bytes_per_client_max: None,
         verify: true,
     }
 }
@@ -116,13 +116,13 @@ pub(crate) fn write<const N: usize>(
         mutations: mutations.into(),
         cluster_id: None,
     };
-    Request::Write(write, Confirmation::Unneeded)
+    Request::Write(write, Confirmation::Unneeded, Default::default())
 }
 
 /// A write without a sequence that puts this many keys.
 fn write_keys(resource: &str, presented: u64, keys: usize, value_bytes: usize) -> Request {
     let (mut request, value) = (write(resource, presented, 0, []), "x".repeat(value_bytes));
-    if let Request::Write(write, _) = &mut request {
+    if let Request::Write(write, ..) = &mut request {
         write.mutations = (0..keys).map(|key| put(&key.to_string(), &value)).collect();
     }
     request
@@ -161,7 +161,7 @@ fn lower_floor(from: u64, to: u64, resets: u64) -> Request {
 
 fn from_cluster(id: &str, mut request: Request) -> Request {
     match &mut request {
-        Request::Write(CheckedWrite { cluster_id, .. }, _) | Request::Raise { cluster_id, .. } => {
+        Request::Write(CheckedWrite { cluster_id, .. }, ..) | Request::Raise { cluster_id, .. } => {
             *cluster_id = ClusterId::new(id).ok();
         }
         Request::Adopt { cluster_id, .. } | Request::Prune(Prune { cluster_id, .. }) => {

@@ -45,9 +45,10 @@ fn request() -> impl Strategy<Value = Request> {
                 }
                 (4, _) => adopt("home", token),
                 (5..8, _) => reset(resource, (token + 1, sequence), token, sequence % 3),
-                (_, Request::Write(empty, _)) => Request::Write(
+                (_, Request::Write(empty, ..)) => Request::Write(
                     CheckedWrite { mutations, unchanged_since, ..empty },
                     confirmation,
+                    Default::default(),
                 ),
                 (_, other) => other,
             };
@@ -74,9 +75,11 @@ pub(super) fn group(most: usize) -> impl Strategy<Value = Vec<Request>> {
 pub(super) fn later(request: &Request, by: usize) -> Request {
     let later = |old: FencingToken| token(old.get() + by as u64);
     match request.clone() {
-        Request::Write(write, confirmation) => {
-            Request::Write(CheckedWrite { token: later(write.token), ..write }, confirmation)
-        }
+        Request::Write(write, confirmation, allowance) => Request::Write(
+            CheckedWrite { token: later(write.token), ..write },
+            confirmation,
+            allowance,
+        ),
         Request::Raise { resource, token, cluster_id, confirmation } => {
             Request::Raise { resource, token: later(token), cluster_id, confirmation }
         }

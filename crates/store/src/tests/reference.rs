@@ -141,7 +141,7 @@ impl Model {
 
     pub(crate) fn apply(&mut self, request: &Request) -> Outcome {
         let (name, presented, sequence, mutations, cluster_id) = match request {
-            Request::Write(w, _) => {
+            Request::Write(w, ..) => {
                 let mutations = Some(&w.mutations[..]);
                 (w.resource.as_str(), w.token.get(), w.sequence, mutations, &w.cluster_id)
             }
@@ -189,14 +189,14 @@ impl Model {
                 _ => Err(StoreRefusal::StaleSequence { sequence, mark_token, mark_sequence }),
             };
         }
-        if let Request::Write(_, confirmation) | Request::Raise { confirmation, .. } = request
+        if let Request::Write(_, confirmation, _) | Request::Raise { confirmation, .. } = request
             && *confirmation != Confirmation::Unneeded
         {
             return stale_token(presented, mark_token, mark_sequence);
         }
         let mut after = known;
         after.revision = after.revision.max(self.first_revision);
-        if let Request::Write(CheckedWrite { unchanged_since: Some(since), mutations, .. }, _) =
+        if let Request::Write(CheckedWrite { unchanged_since: Some(since), mutations, .. }, ..) =
             request
         {
             // A missing key may have been deleted by the last write.

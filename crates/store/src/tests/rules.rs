@@ -309,9 +309,9 @@ fn batched_appends_write_a_large_value_only_once() {
     let long = "x".repeat(500_000);
     apply(&mut store, write("r", 1, 1, [put("k", &long)])).expect("accepted");
     let appends = |sequence| {
-        let Request::Write(mut request, _) = write("r", 1, sequence, []) else { unreachable!() };
+        let Request::Write(mut request, ..) = write("r", 1, sequence, []) else { unreachable!() };
         request.mutations = vec![append("k", "y"); 1_000];
-        Request::Write(request, Confirmation::Unneeded)
+        Request::Write(request, Confirmation::Unneeded, Default::default())
     };
     let written = store.transact(|group| {
         for sequence in 2..=21 {

@@ -29,7 +29,7 @@ fn checked<const N: usize>(
     mutations: [CheckedMutation; N],
 ) -> CheckedWrite {
     match write(resource, token, sequence, mutations) {
-        Request::Write(write, _) => write,
+        Request::Write(write, ..) => write,
         _ => unreachable!("it was made a write"),
     }
 }

@@ -238,7 +238,7 @@ async fn the_history_has_each_stale_request_and_shows_its_principal_only_to_an_o
             from_ms: 1,
             to_ms: 2,
             limit: 9,
-            skip_workers: false,
+            ..Default::default()
         };
         let refusals = diagnostics.history(request).await.unwrap().into_inner().refusals;
         let found = refusals.iter().map(|it| (it.token, it.mark, it.is_write, it.count));

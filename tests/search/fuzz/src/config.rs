@@ -62,7 +62,7 @@ fn store_config_to_toml(config: &StoreConfig) -> String {
     format!(
         "data_dir = {}\nlisten = \"{}\"\nfloor = {}\ncluster_id = {}\nresources_max = {}\n\
          resources_per_client_max = {}\n\
-         bytes_per_client_max = {}\nverify_on_open = {}\nruntime_threads = {}\n\
+         verify_on_open = {}\nruntime_threads = {}\n\
          [tls]\nplain_text = {}\n[log]\nformat = \"{}\"\nfilter = {}\n",
         quoted(&config.data_dir.display().to_string()),
         config.listen,
@@ -70,7 +70,6 @@ fn store_config_to_toml(config: &StoreConfig) -> String {
         quoted(config.cluster_id.as_ref().map_or("", |id| id.as_str())),
         config.resources_max,
         config.resources_per_client_max,
-        config.bytes_per_client_max.unwrap_or(0),
         config.verify_on_open,
         config.runtime_threads,
         config.tls.plain_text,

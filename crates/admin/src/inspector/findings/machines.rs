@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use leasehold_api::pb::admin::v1::{Certificate, ConfiguredSetting};
-use leasehold_limits::table::{NODE_SETTINGS, REPLICATED, STORE_BYTES_PER_CLIENT};
+use leasehold_limits::table::{NODE_SETTINGS, REPLICATED, STORE_PREFIX_BYTES};
 use leasehold_types::command_line;
 
 use super::Severity::{Degraded, Down, Warning};
@@ -125,9 +125,9 @@ impl Checks<'_> {
 .into()
             } else if REPLICATED.iter().any(|limit| limit.name == name) {
                 format!("run `leasehold cluster set {name} {value}`, or ")
-            } else if name == STORE_BYTES_PER_CLIENT.name
-                || !is_store && NODE_SETTINGS.iter().any(|limit| limit.name == name)
-            {
+            } else if name == STORE_PREFIX_BYTES.name {
+                "see `leasehold data usage`. Set a larger [[quota]] in the access file, or ".into()
+            } else if !is_store && NODE_SETTINGS.iter().any(|limit| limit.name == name) {
                 format!("raise {name} in the config and restart, or ")
             } else {
                 String::new()
@@ -180,7 +180,13 @@ impl Checks<'_> {
         if let Some(free @ ..1_024) = answer.disk_free_bytes.map(|bytes| bytes / MIB) {
             // A log grows by 64 MiB between two snapshots.
             let severity = if free < 64 { Degraded } else { Warning };
-            let remedy = "enlarge the disk, or delete files outside of the data directory";
+            let remedy = match server.is_store {
+                true => {
+                    "enlarge the disk, or delete values: `leasehold data usage` shows whose \
+                    they are"
+                }
+                false => "enlarge the disk, or delete files outside of the data directory",
+            };
             let problem = format!("the disk of {name} has {free} MiB free");
             self.add(severity, "DISK_LOW", [name, &problem, remedy]);
         }

@@ -7,6 +7,7 @@ mod machines;
 mod members;
 mod shards;
 mod stores;
+mod teams;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -103,6 +104,8 @@ impl<'a> Checks<'a> {
         checks.check_stores(&config.cluster_id);
         checks.check_clocks();
         checks.check_settings();
+        checks.check_issuers();
+        checks.check_quotas();
         checks.check_limits();
         checks.check_shards();
         checks.responding_servers().for_each(|server| checks.check_machine(server));

@@ -11,7 +11,9 @@ use std::time::{Duration, SystemTime};
 use futures_util::{Stream, StreamExt};
 use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
 use leasehold_api::{kind_from_response, pb::lease::v1 as pb, std_from_duration};
-use leasehold_types::{BadField, FencingToken, Holder, LeaseKind, Note, ResourceName, Revision};
+use leasehold_types::{
+    BadField, FencingToken, Holder, LeaseKind, Note, PrincipalName, ResourceName, Revision,
+};
 use tonic::Streaming;
 
 use crate::config::CheckedConfig;
@@ -48,6 +50,9 @@ pub struct WatchEvent {
     pub time: SystemTime,
     /// For a release: whether an operator has forced it.
     pub is_forced: bool,
+    /// The principal that owns the claim. Empty for an anonymous owner, and without the `force`
+    /// permission.
+    pub principal: PrincipalName,
 }
 
 /// What happened to a claim.
@@ -328,5 +333,6 @@ fn event(raw: pb::Event) -> Result<Option<WatchEvent>, BadField> {
         note: Note::new(&raw.note)?,
         time: raw.time.and_then(|time| time.try_into().ok()).unwrap_or(SystemTime::UNIX_EPOCH),
         is_forced: raw.is_forced,
+        principal: PrincipalName::new(&raw.principal)?,
     }))
 }

@@ -66,11 +66,12 @@ fn pagination_returns_each_claim_of_a_principal_once() {
     commands.extend([cancel("ended"), owned(1, acquire("c@other")), acquire("d@lock3")]);
     let state = restored_after(LeaseState::new(settings()), &commands);
     let all = ["first", "last", "waiter", "ended", "b"];
-    let one = Some(Caller::principal(1));
-    for (owner, limit, expected) in [(one, 1, &all[..]), (one, 100, &all), (None, 100, &["d"])] {
+    for (owner, limit, expected) in [("cn:1", 1, &all[..]), ("cn:1", 100, &all), ("", 100, &["d"])]
+    {
         let (mut found, mut start, mut pages) = (Vec::new(), None, 0);
         while pages == 0 || start.is_some() {
-            let (items, next) = state.list_claims("lock", owner, start.as_ref(), limit);
+            let (items, next) =
+                state.list_claims("lock", |it| it.as_str() == owner, start.as_ref(), limit);
             assert!(items.len() <= limit && (next.is_none() || next > start));
             for (view, crowd) in items {
                 found.extend(view.lease.map(|lease| lease.claim.holder.to_string()));
@@ -107,10 +108,25 @@ fn pagination_does_not_miss_a_claim_that_is_granted_between_two_pages() {
     let commands = ["ann", "bob", "cy", "dan", "eve"].map(slot);
     let state = restored_after(LeaseState::new(settings()), &commands);
     let state = restored_after(state, &[disconnect("cy"), disconnect("dan")]);
-    let (_, next) = state.list_claims("", None, None, 3);
+    let (_, next) = state.list_claims("", |_| true, None, 3);
     let state = restored_after(state, &[cancel("ann")]);
-    let (rest, _) = state.list_claims("", None, next.as_ref(), 9);
+    let (rest, _) = state.list_claims("", |_| true, next.as_ref(), 9);
     let leases =
         rest.iter().filter_map(|(view, _)| Some(view.lease.as_ref()?.claim.holder.as_str()));
     assert_eq!((rest.len(), Vec::from_iter(leases)), (2, vec!["eve"]));
+}
+
+#[test]
+fn the_principals_of_a_team_reach_the_limit_of_one_caller_together() {
+    let mut state = LeaseState::new(leasehold_core::Settings { claims_max: 20, ..settings() });
+    let at_limit = |state: &LeaseState| {
+        let teams = state.teams_at_limit(|name| name.get(..4));
+        Vec::from_iter(teams.into_iter().map(|(team, reached)| (team, reached.limit)))
+    };
+    for number in 10..20 {
+        assert_eq!(at_limit(&state), []);
+        state.apply(LeaseTime(0), &[owned(number, acquire(&format!("a{number}@r{number}")))]);
+    }
+    state.apply(LeaseTime(0), &[20, 21].map(|it| owned(it, acquire(&format!("b{it}@r{it}")))));
+    assert_eq!(at_limit(&state), [("cn:1".to_owned(), 10)]);
 }

@@ -43,6 +43,7 @@ pub(crate) struct ModelEnd {
 pub(crate) struct ModelClaim {
     pub(crate) resource: ResourceName,
     pub(crate) holder: Holder,
+    pub(crate) principal: leasehold_types::PrincipalName,
     pub(crate) request: RequestId,
     pub(crate) caller: Caller,
     connection: ConnectionTag,
@@ -442,6 +443,7 @@ impl Model {
             at: LeaseTime(self.now),
             resource: claim.resource.clone(),
             holder: claim.holder.clone(),
+            principal: claim.principal.clone(),
             request: claim.request,
             lease_kind: claim.terms.kind,
             slot: claim.slot,
@@ -654,6 +656,7 @@ impl Model {
         self.claims.push(ModelClaim {
             resource: acquire.resource.clone(),
             holder: acquire.holder.clone(),
+            principal: acquire.principal.clone(),
             request: acquire.request,
             caller: acquire.caller,
             connection: acquire.connection,

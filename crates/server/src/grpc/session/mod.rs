@@ -21,6 +21,7 @@ mod replies;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use hashbrown::HashMap;
@@ -60,6 +61,10 @@ const ITEMS_PER_TURN: usize = 256;
 /// permit.
 const SUBSCRIPTIONS_PER_PERMIT: usize = 16;
 
+/// A session whose token has lapsed ends this long after it has refused a request for that reason,
+/// so that the client presents its current token. Meanwhile it serves the client's renewals.
+const LAPSED_SESSION_TIME: Duration = Duration::from_secs(1);
+
 type Inbound = Streaming<pb::SessionRequest>;
 
 impl Call for Inbound {
@@ -86,6 +91,7 @@ impl Call for Inbound {
             context,
             is_reading: true,
             has_disconnected: false,
+            ends_at: None,
             backoff: Backoff::default(),
             attempts: Attempts::new(pipeline.node.outcomes(), &pipeline.admission.limits),
             subscriber,
@@ -118,6 +124,8 @@ struct Session {
     is_reading: bool,
     /// Whether the client has ended the stream before this node did.
     has_disconnected: bool,
+    /// See [`LAPSED_SESSION_TIME`].
+    ends_at: Option<Instant>,
     backoff: Backoff,
     attempts: Attempts,
     subscriber: Subscriber,
@@ -228,6 +236,9 @@ impl Session {
                 Ok(full) = &mut self.permit.evicted, if self.is_reading => {
                     (self.is_reading, end) = (false, Err(full.into()));
                 }
+                () = runtime.sleep_until_some(self.ends_at), if self.is_reading => {
+                    (self.is_reading, end) = (false, self.context.authenticate());
+                }
                 first = inbound.message(), if self.is_reading && self.backoff.until.is_none() => {
                     match self.on_requests(first, inbound, replies) {
                         Ok(handled) => items = handled,
@@ -243,7 +254,7 @@ impl Session {
                     if let Err(revoked) = self.context.authenticate() {
                         // A renewal that is applied after the mark would clear it.
                         self.attempts.withdraw_delayed();
-                        (self.is_reading, end) = (false, Err(revoked.into()));
+                        (self.is_reading, end) = (false, Err(revoked));
                     }
                     self.block_forbidden();
                 }
@@ -338,6 +349,9 @@ impl Session {
         };
         if matches!(problem, Problem::Fault(Fault::QueueFull { .. })) {
             self.backoff.on_refusal(self.pipeline.node.runtime().now());
+        }
+        if self.context.check_lapse().is_err() {
+            self.ends_at.get_or_insert(now + LAPSED_SESSION_TIME);
         }
         replies.push(number, failure_message(&problem))
     }

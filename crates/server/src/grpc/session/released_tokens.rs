@@ -71,6 +71,7 @@ mod tests {
             holder: Holder::new("h").expect("a holder"),
             request: RequestId::from_bytes([0; 16]),
             kind: EventKind::Ended { token: Some(token(number)), why },
+            principal: Default::default(),
             lease_kind: Default::default(),
             note: Default::default(),
             slot: None,

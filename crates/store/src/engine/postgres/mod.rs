@@ -36,7 +36,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::try_join;
 use leasehold_api::Problem;
-use leasehold_limits::table::STORE_READS_WAITING;
+use leasehold_limits::table::{STORE_PREFIX_BYTES, STORE_READS_WAITING};
 use leasehold_limits::{FairSemaphore, Limit};
 use leasehold_types::{BadField, ClusterId, Fault, FencingToken, Source};
 use parking_lot::Mutex;
@@ -46,7 +46,8 @@ use tracing::warn;
 use crate::engine::activity::Activity;
 use crate::engine::health::Health;
 use crate::engine::queue::{self, PendingOutcome, StreamState};
-use crate::engine::{AnyError, Backup, Counters, Engine, Lookup, PostgresConfig};
+use crate::engine::{AnyError, Backup, Counters, Engine, Lookup, PostgresConfig, Sizes};
+use crate::rules::allowance::KEY_OVERHEAD_BYTES;
 use crate::rules::{Metadata, Page, Query, Request, RequestResult, RestoreProgress, check_cluster};
 use connection::{Connection, number, signed};
 use connector::Connector;
@@ -84,12 +85,12 @@ struct Postgres {
     /// At most half of the reads with a token may wait for a locked high-water mark, so that reads
     /// of other resources continue.
     lock_waits: Arc<Semaphore>,
-    sizes: Arc<tokio::sync::Mutex<Option<Sizes>>>,
+    sizes: Arc<tokio::sync::Mutex<Option<Totals>>>,
 }
 
 /// The result of the `sizes` statement, with the time, the number of resets and the newest
 /// restore when it ran.
-type Sizes = (Instant, (u64, RestoreProgress), [u64; 4]);
+type Totals = (Instant, (u64, RestoreProgress), [u64; 4]);
 
 /// Checks the `[postgres]` section, without a connection.
 pub(crate) fn check(config: &PostgresConfig) -> Result<(), BadField> {
@@ -264,6 +265,31 @@ impl Engine for Postgres {
             Ok(rows.iter().map(|row| row.get(0)).collect())
         });
         Ok(found.await?)
+    }
+
+    async fn sizes(
+        &self,
+        source: Source,
+        (resource, key): (String, String),
+        end: String,
+    ) -> Result<Sizes, Fault> {
+        let found = self.run(source, false, move |session| async move {
+            let (client, sql, limit) = (&session.client, &session.sql, Sizes::KEYS_MAX as i64);
+            let rows = session
+                .read(client.query(&sql.key_sizes, &[&resource, &key, &end, &limit]))
+                .await?;
+            let keys: u64 = rows.iter().map(|row| number(row, 2)).sum();
+            let last = rows.last().filter(|_| keys == Sizes::KEYS_MAX as u64);
+            let size = |row| number(row, 3) + KEY_OVERHEAD_BYTES * number(row, 2);
+            let resources = rows.iter().map(|row| (row.get(0), size(row))).collect();
+            Ok(Sizes { resources, next: last.map(|row| (row.get(0), row.get(1))) })
+        });
+        Ok(found.await?)
+    }
+
+    /// A constant, because PostgreSQL does not tell a client its free space.
+    fn default_quota(&self) -> Option<u64> {
+        Some(STORE_PREFIX_BYTES.value as u64)
     }
 
     async fn limits(&self) -> Vec<(Limit, usize)> {

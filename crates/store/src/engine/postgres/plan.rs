@@ -51,11 +51,12 @@ impl<'a> NeededRows<'a> {
         let resources = resources.into_iter().filter(|name| !name.is_empty()).collect();
         let mut values = (Vec::new(), Vec::new());
         for &(request, _) in steps {
-            let Request::Write(write, _) = request else { continue };
+            let Request::Write(write, _, allowance) = request else { continue };
             for CheckedMutation { key, expected_version, kind } in &write.mutations {
                 // Only these mutations depend on the stored value.
                 let is_conditional = expected_version.or(write.unchanged_since).is_some();
-                if is_conditional || matches!(kind, MutationKind::Append(_)) {
+                if is_conditional || allowance.is_tight() || matches!(kind, MutationKind::Append(_))
+                {
                     values.extend([(request.resource(), key.as_str())]);
                 }
             }

@@ -273,6 +273,15 @@ statements! {
                 and database = (select oid from pg_database where datname = current_database())
                 and mode not in ('AccessShareLock', 'ShareUpdateExclusiveLock')";
     still_open: "select 1 from pg_locks where virtualtransaction = any($1) limit 1";
+    /// For the first $4 keys after the resource $1 and the key $2, in resources below $3: each
+    /// resource, its last key, the number of its keys, and their bytes.
+    key_sizes: "select resource, max(key), count(*), sum(size)::int8 from (
+                  select resource, key,
+                    octet_length(resource) + octet_length(key) + octet_length(bytes) + appended as size
+                  from leasehold.value
+                  where (resource, key) > ($1, $2) and resource > '' and resource < $3
+                  order by resource, key limit $4) v
+                group by resource order by resource";
     /// Counts accepted writes, marks and values, and finds the highest token.
     sizes: "select least(coalesce(sum(revision), 0), 9223372036854775807)::int8, count(*),
                    max(token), (select count(*) from leasehold.value where resource > '')

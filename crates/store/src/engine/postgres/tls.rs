@@ -40,7 +40,7 @@ impl Tls {
             let algorithms = provider.signature_verification_algorithms;
             let verifier = Verifier { trusted, roots, algorithms, checks_name };
             let mut config = ClientConfig::builder_with_provider(provider)
-                .with_safe_default_protocol_versions()?
+                .with_protocol_versions(leasehold_net::TLS_VERSIONS)?
                 .dangerous()
                 .with_custom_certificate_verifier(Arc::new(verifier))
                 .with_no_client_auth();

@@ -40,7 +40,7 @@ use redb::Database;
 use crate::engine::activity::Activity;
 use crate::engine::health::Health;
 use crate::engine::queue::{self, PendingOutcome, StreamState};
-use crate::engine::{Backup, Counters, Engine, Lookup};
+use crate::engine::{Backup, Counters, Engine, Lookup, Sizes};
 use crate::execution::Execution;
 use crate::fault::StorageFault;
 use crate::rules::{Metadata, Query, Request, RequestResult};
@@ -53,6 +53,8 @@ use writer::Writer;
 /// Limit on concurrent reads of the database. A small number is enough, because most reads find
 /// their data in memory.
 const READS_MAX: usize = 16;
+/// The smallest default quota, so that a team with little data can write while any space is left.
+const DEFAULT_QUOTA_MIN: u64 = 1 << 20;
 
 #[derive(Debug)]
 pub(crate) struct Redb {
@@ -85,7 +87,7 @@ impl Redb {
         });
         let ((queue, jobs), activity) =
             (queue::channel(queue_max, health), storage.activity.clone());
-        Writer { storage, queue: jobs }.start(execution)?;
+        Writer { storage, queue: jobs, next_compaction: None }.start(execution)?;
         Ok(Self { store_id, resources_max, reserve, backups, activity, queue, reader })
     }
 }
@@ -150,6 +152,21 @@ impl Engine for Redb {
     async fn pruned_prefixes(&self, floor: FencingToken) -> Result<Vec<String>, Fault> {
         let list = move |database: &_| Snapshot::take(database)?.pruned_prefixes(floor.get());
         self.reader.run(Source::NODE, list).await
+    }
+
+    async fn sizes(
+        &self,
+        source: Source,
+        after: (String, String),
+        end: String,
+    ) -> Result<Sizes, Fault> {
+        self.reader.run(source, move |database| Snapshot::take(database)?.sizes(&after, &end)).await
+    }
+
+    /// A team may store as much as the disk has free. So it gets at most half of what the others
+    /// leave, and the rule holds however much the database adds to each byte.
+    fn default_quota(&self) -> Option<u64> {
+        self.reserve.free_bytes().map(|free| free.max(DEFAULT_QUOTA_MIN))
     }
 
     async fn limits(&self) -> Vec<(Limit, usize)> {

@@ -15,13 +15,13 @@ use tracing::warn;
 
 use super::backups::Backups;
 use super::commit_marker::{CommitMarker, LastCommit};
-use super::creators::{Creators, Usage};
+use super::creators::Creators;
 use super::database_file::DatabaseFile;
 use super::directory;
 use super::open_error::OpenError;
 use super::reserve::Reserve;
 use super::storage::{Storage, checkpoint};
-use super::tables::{FLOORS, Tables, number, read_number};
+use super::tables::{FLOORS, OWNERS, Tables, number, read_number};
 use super::verify::{builder, check_last_commit, open_file, recover};
 use super::wal::Wal;
 use crate::fault::StorageFault;
@@ -34,7 +34,6 @@ pub(crate) struct Options {
     pub(crate) cluster_id: Option<ClusterId>,
     pub(crate) resources_max: usize,
     pub(crate) resources_per_client_max: usize,
-    pub(crate) bytes_per_client_max: Option<usize>,
     pub(crate) verify: bool,
 }
 
@@ -129,7 +128,7 @@ fn prepare(
     let salt = getrandom::u32().map_err(StorageFault::Random).map_err(at_path)?;
     let numbers =
         [(number::STORE_ID, store_id), (number::COMMITS, commits), (number::WAL_SALT, salt.into())];
-    let (creators, usage) = first_transaction(&database, options, &numbers).map_err(at_path)?;
+    let creators = first_transaction(&database, options, &numbers).map_err(at_path)?;
     Ok(Storage {
         database: Arc::new(RwLock::new(database)),
         wal: Wal::new(&file, salt),
@@ -142,7 +141,6 @@ fn prepare(
         activity: Arc::default(),
         creators,
         marker: None,
-        usage,
     })
 }
 
@@ -154,15 +152,15 @@ fn first_transaction(
     database: &Database,
     options: &Options,
     numbers: &[(&str, u64)],
-) -> Result<(Creators, Option<Usage>), StorageFault> {
+) -> Result<Creators, StorageFault> {
     let txn = database.begin_write()?;
     let mut tables = Tables::open(&txn)?;
     tables.set(numbers)?;
     txn.open_table(FLOORS)?;
     raise_floor(tables, options.floor)?;
-    let usage = Usage::open(&txn, options.bytes_per_client_max)?;
+    txn.delete_table(OWNERS)?;
     let creators = Creators::open(&txn, options.resources_max, options.resources_per_client_max)?;
-    checkpoint(txn).map(|()| (creators, usage))
+    checkpoint(txn).map(|()| creators)
 }
 
 /// Raises the stored floor. A smaller setting does not lower it.

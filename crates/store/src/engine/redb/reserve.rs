@@ -136,6 +136,12 @@ impl Reserve {
         Some(disk.f_bavail * disk.f_frsize)
     }
 
+    /// Whether less than an eighth of the disk is free.
+    pub(super) fn is_nearly_full(&self) -> bool {
+        let disk = self.file.as_ref().and_then(|file| rustix::fs::fstatvfs(file).ok());
+        disk.is_some_and(|disk| disk.f_bavail < disk.f_blocks / 8)
+    }
+
     pub(super) fn refusal(&self, bytes: u64) -> StoreRefusal {
         StoreRefusal::DiskFull {
             needed_bytes: bytes_needed(bytes),

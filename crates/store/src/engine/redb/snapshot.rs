@@ -14,8 +14,9 @@ use super::tables::{
     FLOORS, MARKS, MarkRow, NAMES, NUMBERS, PIECES, VALUES, ValueKey, ValueRow, number,
     read_metadata, read_number, read_prefix_floor, read_record, rows_of,
 };
-use crate::engine::{Counters, Lookup};
+use crate::engine::{Counters, Lookup, Sizes};
 use crate::fault::StorageFault;
+use crate::rules::allowance::counted_bytes;
 use crate::rules::{
     BackupEntry, Decision, Effect, Entry, Metadata, Page, Query, check_cluster, decide,
 };
@@ -67,6 +68,23 @@ impl Snapshot {
             }
         }
         Ok(None)
+    }
+
+    /// See [`Engine::sizes`](crate::engine::Engine::sizes).
+    pub(super) fn sizes(&self, after: &(String, String), end: &str) -> Result<Sizes, StorageFault> {
+        let (mut sizes, range) =
+            (Sizes::default(), (Excluded((&*after.0, &*after.1)), Excluded((end, ""))));
+        for (row, number) in self.values.range(range)?.zip(1..=Sizes::KEYS_MAX) {
+            let (place, value) = row?;
+            let ((resource, key), (_, _, in_pieces, tail)) = (place.value(), value.value());
+            let bytes = counted_bytes(resource, key, in_pieces + tail.len() as u64);
+            match sizes.resources.last_mut() {
+                Some((last, sum)) if last == resource => *sum += bytes,
+                _ => sizes.resources.push((resource.to_owned(), bytes)),
+            }
+            sizes.next = (number == Sizes::KEYS_MAX).then(|| (resource.to_owned(), key.to_owned()));
+        }
+        Ok(sizes)
     }
 
     /// See [`Engine::pruned_prefixes`](crate::engine::Engine::pruned_prefixes).

@@ -10,7 +10,7 @@ use tracing::{info, warn};
 
 use super::backups::Backups;
 use super::commit_marker::CommitMarker;
-use super::creators::{Creators, Usage};
+use super::creators::Creators;
 use super::database_file::reading;
 use super::reserve::Reserve;
 use super::transaction::Transaction;
@@ -36,8 +36,6 @@ pub(crate) struct Storage {
     pub(super) creators: Creators,
     /// `None` for a database that is not a file.
     pub(crate) marker: Option<CommitMarker>,
-    /// The stored bytes per client. `None` unless `bytes_per_client_max` is set.
-    pub(super) usage: Option<Usage>,
 }
 
 impl Storage {
@@ -53,8 +51,7 @@ impl Storage {
         self.wal.check()?;
         self.check_marker()?;
         let txn = self.database.read().begin_write()?;
-        let usage = self.usage.as_mut();
-        let mut open = Transaction::open(&txn, &mut self.creators, &self.reserve, usage)?;
+        let mut open = Transaction::open(&txn, &mut self.creators, &self.reserve)?;
         let filled = reading(|| fill(&mut open))?;
         self.may_shrink |= open.has_deleted;
         let (rows, marks_created) = (open.encode(&mut self.wal)?, open.marks_created());

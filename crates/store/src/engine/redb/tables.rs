@@ -8,7 +8,6 @@
 //! | `values` | resource, key | version, token, length in `pieces`, the bytes after these |
 //! | `pieces` | resource, key, offset | bytes of a long value |
 //! | `floors` | prefix | the smallest token for the resources with this prefix |
-//! | `owners` | resource | the client that owns its data, and its bytes (only with a limit) |
 //!
 //! `values` is sorted by resource, then by the bytes of the key, so that a list reads one range.
 //! Every resource with a key also has a high-water mark, so `marks` has one row for each resource.
@@ -49,6 +48,7 @@ pub(crate) const MARKS: TableDefinition<&str, MarkRow> = TableDefinition::new("m
 pub(crate) const VALUES: TableDefinition<ValueKey, ValueRow> = TableDefinition::new("values");
 pub(crate) const PIECES: TableDefinition<PieceKey, &[u8]> = TableDefinition::new("pieces");
 pub(crate) const FLOORS: TableDefinition<&str, u64> = TableDefinition::new("floors");
+/// Version 0.1.0 counted quotas in this table and in the write-ahead log. The store drops them.
 pub(crate) const OWNERS: TableDefinition<&str, OwnerRow> = TableDefinition::new("owners");
 
 /// Keys of the `numbers` table. A missing key counts as 0.

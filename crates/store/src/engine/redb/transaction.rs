@@ -3,14 +3,14 @@
 use leasehold_types::{Caller, MutationKind};
 use redb::{ReadableTable, Table, Value as _, WriteTransaction};
 
-use super::creators::{Creators, Usage};
+use super::creators::Creators;
 use super::database_file::WAL_BYTES;
 use super::prune::{lower_prefix_floors, prune};
 use super::reserve::Reserve;
 use super::restore::restore;
 use super::tables::{
-    MarkRow, OWNERS, OwnerRow, Tables, ValueKey, ValueRow, decode_record, name, number,
-    read_metadata, read_number, rows_of,
+    MarkRow, OwnerRow, Tables, ValueKey, ValueRow, decode_record, name, number, read_metadata,
+    read_number, rows_of,
 };
 use super::wal::Wal;
 use crate::engine::group::{Group, Value};
@@ -20,7 +20,7 @@ use crate::rules::{Decision, Metadata, Outcome, Record, Request, RequestResult, 
 
 /// A commit in the write-ahead log: the number of accepted writes, the changed resources, and the
 /// changed values. A value has its version and length unless it is deleted, its token, and its
-/// [`Value::tail`].
+/// [`Value::tail`]. The [`OwnerRow`] is unused.
 type LoggedRows = (
     u64,
     Vec<(&'static str, MarkRow, Option<OwnerRow>)>,
@@ -42,7 +42,6 @@ pub(crate) struct Transaction<'txn> {
     pub(super) is_full: bool,
     marks_created: u64,
     creators: &'txn mut Creators,
-    usage: Option<(&'txn mut Usage, Table<'txn, &'static str, OwnerRow>)>,
 }
 
 impl<'txn> Transaction<'txn> {
@@ -50,13 +49,10 @@ impl<'txn> Transaction<'txn> {
         txn: &'txn WriteTransaction,
         creators: &'txn mut Creators,
         reserve: &'txn Reserve,
-        usage: Option<&'txn mut Usage>,
     ) -> Result<Self, StorageFault> {
         let tables = Tables::open(txn)?;
         let metadata = read_metadata(&tables.numbers, &tables.names, &tables.marks)?;
-        let usage = usage.map(|usage| txn.open_table(OWNERS).map(|owners| (usage, owners)));
         let group = Group::new(tables, metadata, creators.resources_max);
-        let usage = usage.transpose()?;
         Ok(Self {
             group,
             reserve,
@@ -66,7 +62,6 @@ impl<'txn> Transaction<'txn> {
             is_full: false,
             marks_created: 0,
             creators,
-            usage,
         })
     }
 
@@ -106,12 +101,6 @@ impl<'txn> Transaction<'txn> {
                 return Ok(Err(self.reserve.refusal(bytes)));
             }
             self.is_full = true;
-        }
-        if let (Some((usage, owners)), Some((_, stats))) = (&mut self.usage, &effect.values)
-            && let Err(refusal) =
-                usage.count(owners, &self.group, caller, request.resource(), stats)?
-        {
-            return Ok(Err(refusal));
         }
         if is_new && let Some(record) = &mut effect.record {
             record.creator = caller.number();
@@ -163,13 +152,9 @@ impl<'txn> Transaction<'txn> {
         let answers = Vec::from_iter(records.values().map(|record| record.answer.to_bytes()));
         let mut rows = (*writes, Vec::new(), Vec::new());
         for ((resource, record), answer) in records.iter().zip(&answers) {
-            let owner = match &self.usage {
-                Some((_, owners)) => owners.get(&**resource)?.map(|row| row.value()),
-                None => None,
-            };
             let (token, sequence) = record.mark.to_parts();
             let mark = (token, sequence, record.revision, record.creator, &**answer);
-            rows.1.push((&**resource, mark, owner));
+            rows.1.push((&**resource, mark, None));
             wal.count_row(resource);
             for (key, Value { stat, token, tail }) in values.get(resource).into_iter().flatten() {
                 let stat = stat.map(|stat| (stat.version, stat.bytes));
@@ -189,17 +174,13 @@ impl<'txn> Transaction<'txn> {
 
 /// Replays a commit from the write-ahead log.
 pub(super) fn replay(txn: &WriteTransaction, rows: &[u8]) -> Result<(), StorageFault> {
-    let (tables, mut owners) = (Tables::open(txn)?, txn.open_table(OWNERS)?);
+    let tables = Tables::open(txn)?;
     let metadata = read_metadata(&tables.numbers, &tables.names, &tables.marks)?;
     let mut group = Group::new(tables, metadata, usize::MAX);
     let (writes, marks, values) = LoggedRows::from_bytes(rows);
     group.writes = writes;
-    for (resource, mark, owner) in marks {
+    for (resource, mark, _) in marks {
         group.records.insert(resource.to_owned(), decode_record(resource, mark)?);
-        match owner {
-            Some(owner) => owners.insert(resource, owner)?,
-            None => owners.remove(resource)?,
-        };
     }
     for ((resource, key), stat, token, tail) in values {
         let stat = stat.map(|(version, bytes)| ValueStat { version, bytes });

@@ -17,11 +17,15 @@ const KEY_BYTES: u64 = 2 << 10;
 /// groups of requests.
 const MARKER_SYNC_DELAY: Duration = Duration::from_millis(10);
 const MARKER_SYNC_GROUPS: u32 = 128;
+/// Compactions for a quota take at most one part in this many of the writer's time.
+const COMPACTION_PAUSE_FACTOR: u32 = 100;
 
 pub(super) struct Writer {
     /// Dropped before the queue, because dropping the queue signals that the files are closed.
     pub(super) storage: Storage,
     pub(super) queue: Receiver,
+    /// The earliest time of the next compaction for a quota.
+    pub(super) next_compaction: Option<Instant>,
 }
 
 /// Whether the disk had no space for a request.
@@ -84,6 +88,20 @@ impl Writer {
                 && self.commit_group(false).is_ok()
     }
 
+    /// Returns the space of deleted data to a nearly full disk. The default quotas follow the free
+    /// space, so they would stay small, and no write would get far enough to find the disk full.
+    fn compact_for_quotas(&mut self) -> Result<(), StorageFault> {
+        let began = Instant::now();
+        if self.storage.may_shrink
+            && self.next_compaction.is_none_or(|next| next <= began)
+            && self.storage.reserve.is_nearly_full()
+        {
+            self.storage.compact()?;
+            self.next_compaction = Some(began + began.elapsed() * COMPACTION_PAUSE_FACTOR);
+        }
+        Ok(())
+    }
+
     /// Applies queued requests in one transaction, and answers them. With `may_shrink`, a request
     /// that finds the disk full stays in the queue, and the result is true.
     fn commit_group(&mut self, may_shrink: bool) -> Result<bool, Fault> {
@@ -110,7 +128,12 @@ impl Writer {
         });
         match committed {
             Ok(outcomes) => {
+                let is_over_quota = |it: &_| matches!(it, Err(StoreRefusal::TooManyBytes { .. }));
+                let has_reached_quota = outcomes.iter().any(is_over_quota);
                 jobs.into_iter().zip(outcomes).for_each(|(job, outcome)| job.answer(outcome));
+                if has_reached_quota {
+                    self.compact_for_quotas().map_err(|fault| self.queue.health.fail(&fault))?;
+                }
                 Ok(needs_room)
             }
             Err(fault) => {

@@ -148,7 +148,7 @@ pub(crate) fn protection(network: &Network, server: Host, pid: Pid) -> Protectio
     let Some(security) = network.security() else { return Protection::default() };
     let (sender, rules) = watch::channel(security.load(server, security.version()));
     process::spawn_in(pid, security.reload(server, pid, sender));
-    Protection { rules: Some(rules.into()), accepts_plain_text: false }
+    Protection { rules: Some(rules.into()), ..Protection::default() }
 }
 
 /// Passes the bytes that a server reads and sends in one call to the monitor.

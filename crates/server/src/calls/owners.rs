@@ -1,0 +1,35 @@
+//! The field `principal` of List and History, which selects claims by their owner.
+
+use leasehold_access::{Pattern, Permission, Scope};
+use leasehold_api::Problem;
+use leasehold_host::Context;
+use leasehold_types::BadField;
+
+/// The owners whose claims a request asks for.
+#[derive(Clone)]
+pub(crate) struct Owners(Pattern);
+
+impl Owners {
+    /// `None` for an empty field. The client must be allowed to see the principals in `scope`.
+    pub(crate) fn parse(
+        context: &Context,
+        scope: Scope<'_>,
+        principal: &str,
+    ) -> Result<Option<Self>, Problem> {
+        if principal.is_empty() {
+            return Ok(None);
+        }
+        context.require(Permission::Force, scope)?;
+        let pattern = Pattern::new(principal)?;
+        if pattern.is_group() {
+            let allowed = "a principal, because a claim does not record the groups of its owner";
+            return Err(BadField::new("principal", "a group", allowed).into());
+        }
+        Ok(Some(Self(pattern)))
+    }
+
+    /// `name` is empty for an anonymous owner. Unlike in a rule, `*` includes that one.
+    pub(crate) fn include(&self, name: &str) -> bool {
+        self.0.as_str() == "*" || self.0.matches_name(name)
+    }
+}
