@@ -34,15 +34,20 @@ enum AccessCommand {
 Examples:
   leasehold access check --as uri:spiffe://corp/billing/w7 hold billing/x
   leasehold access check --as bearer:ci inspect billing/    # everything below billing/
+  leasehold access check --as jwt:corp:ann --group billing force billing/
   leasehold access check --as cn:operator admin")]
 struct CheckArgs {
     /// The access file
     #[arg(long, env = "LEASEHOLD_ACCESS", value_name = "FILE")]
     #[arg(default_value = "/etc/leasehold/access.toml")]
     file: PathBuf,
-    /// The client: uri:..., dns:... or cn:... from its certificate, bearer:NAME, or anonymous
+    /// The client: uri:..., dns:... or cn:... from its certificate, bearer:NAME,
+    /// jwt:ISSUER:SUBJECT, or anonymous
     #[arg(long = "as", value_name = "PRINCIPAL")]
     principal: String,
+    /// A group in the client's token from an issuer; can be repeated
+    #[arg(long = "group", value_name = "NAME")]
+    groups: Vec<String>,
     /// One of hold, inspect, read, write, force, backup, prune, store and admin
     #[arg(value_parser = permission)]
     permission: Permission,
@@ -71,11 +76,16 @@ impl Show for Decision {
 }
 
 pub(crate) fn run(output: Format, args: &AccessArgs) -> Result<Exit, Failure> {
-    let AccessCommand::Check(CheckArgs { file, principal, permission, resource }) = &args.command;
+    let AccessCommand::Check(CheckArgs { file, principal, groups, permission, resource }) =
+        &args.command;
     let at = |why: String| Failure::config(format!("{}: {why}", file.display()));
     let bytes = std::fs::read(file).map_err(|error| at(error.to_string()))?;
     let rules = Rules::read(&bytes).map_err(|error| at(with_causes(&error)))?;
-    let principal = Principal::new(principal)?;
+    let issuer = principal.strip_prefix("jwt:").and_then(|it| Some(it.split_once(':')?.0));
+    let groups = groups.iter().map(|group| Some(format!("group:{}:{group}", issuer?)));
+    let groups = groups.collect::<Option<_>>();
+    let groups = groups.ok_or_else(|| Failure::usage("--group needs --as jwt:ISSUER:SUBJECT"))?;
+    let principal = Principal::with_groups(principal, groups)?;
     let scope = match resource.is_empty() || resource.ends_with('/') {
         // These permissions are server-wide, so the resource is ignored.
         _ if matches!(permission, Permission::Admin | Permission::Backup | Permission::Store) => {

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use leasehold_access::Pattern;
 use leasehold_admin::{ClaimRecord, History, HistoryQuery, rounded, utc};
 use leasehold_clock::{Clock, MachineClock};
 use leasehold_types::{resource_of_slot, trim_input};
@@ -21,9 +22,11 @@ const DAY_MS: u64 = 86_400_000;
 /// lines say how far back the history reaches. All times are in UTC. A time with ~ is an estimate,
 /// which may be later than the real time.
 ///
+/// With the `force` permission, it also shows each holder's authenticated name, its principal.
+///
 /// JSON: one object with the lists claims, refusals, leaders and gaps; times are unix milliseconds.
-/// Only resource, holder, token and state of the claims are stable: any version can change the
-/// rest.
+/// Only resource, holder, principal, token and state of the claims are stable: any version can
+/// change the rest.
 ///
 /// Exits with 1 if the history does not show who held the resource at the time in --at.
 #[derive(Debug, clap::Args)]
@@ -32,13 +35,19 @@ Examples:
   leasehold history jobs/nightly
   leasehold history jobs/
   leasehold history --prefix order-
+  leasehold history --principal cn:worker --limit 1000
   leasehold history jobs/nightly --at 03:12
   leasehold history jobs/nightly --at '2026-12-28 04:12:30+01:00'
   leasehold history jobs/nightly --at '10m ago'
   leasehold --output json history jobs/nightly | jq '.claims[] | select(.state == \"expired\")'")]
 pub(crate) struct HistoryArgs {
     /// Name of the resource, or a prefix that ends with /
-    name: String,
+    #[arg(required_unless_present = "principal")]
+    name: Option<String>,
+    /// Show only the claims of this owner, such as cn:worker; a final * matches any suffix. Needs
+    /// the `force` permission
+    #[arg(long, value_name = "NAME", value_parser = Pattern::new, conflicts_with = "at")]
+    principal: Option<Pattern>,
     /// Show all resources whose names start with NAME; "" for all
     #[arg(long)]
     prefix: bool,
@@ -114,6 +123,8 @@ struct Report {
     at_ms: Option<(u64, u64)>,
     #[serde(skip)]
     is_prefix: bool,
+    #[serde(skip)]
+    is_of_principal: bool,
 }
 
 impl Report {
@@ -200,6 +211,10 @@ impl Report {
         let explanation = Some(claim.explanation.clone()).filter(|text| !text.is_empty());
         let resource = as_one_word(&claim.resource);
         let row = if self.is_prefix { format!("{resource}\t{row}") } else { row };
+        let row = match claim.principal.as_str() {
+            "" => row,
+            principal => format!("{row}\t{}", as_one_word(principal)),
+        };
         (row, explanation.into_iter().chain(delay).collect())
     }
 
@@ -233,7 +248,9 @@ impl Show for Report {
         let History { claims, leaders, gaps, source, .. } = &self.history;
         let (rows, remarks): (Vec<_>, Vec<_>) = claims.iter().map(|it| self.row(it)).unzip();
         let first = if self.is_prefix { "RESOURCE\t" } else { "" };
-        let header = format!("{first}TOKEN\tHOLDER\tGRANTED\tLAST RENEWAL\tENDED\tSTATE");
+        let last =
+            if claims.iter().any(|it| !it.principal.is_empty()) { "\tPRINCIPAL" } else { "" };
+        let header = format!("{first}TOKEN\tHOLDER\tGRANTED\tLAST RENEWAL\tENDED\tSTATE{last}");
         let table = align_columns([header].into_iter().chain(rows));
         let (mut table, mut lines) = (table.lines().map(str::to_owned), Vec::new());
         lines.extend(self.at_ms.map(|at| self.headline(at) + "\n"));
@@ -247,6 +264,9 @@ impl Show for Report {
             shown.push(claim.token);
         }
         lines.push(match (claims.is_empty(), self.at_ms) {
+            (true, _) if self.is_of_principal => {
+                "The history has no lease of this principal.\n".into()
+            }
             (true, _) if self.is_prefix => "The history has no lease with this prefix.\n".into(),
             (true, None) => {
                 "The history has no lease with exactly this name. Try --prefix.\n".into()
@@ -315,18 +335,27 @@ impl Show for Report {
 }
 
 pub(crate) async fn run(common: &Common, args: &HistoryArgs) -> Result<Exit, Failure> {
-    let HistoryArgs { name, prefix, at, limit } = args;
-    let is_prefix = *prefix || name.ends_with('/');
+    let HistoryArgs { name, principal, prefix, at, limit } = args;
+    let is_prefix = *prefix || name.as_ref().is_none_or(|name| name.ends_with('/'));
+    let name = name.as_deref().unwrap_or_default();
     common.client()?;
     if let Some(whole) = resource_of_slot(name) {
         return Err(Failure::usage(format!("{name} is a slot; specify its resource, {whole}")));
     }
-    let (prefix, to_ms) = (name.clone(), at.map_or(0, |(_, last)| last));
-    let query =
-        HistoryQuery { prefix, exact: !is_prefix, to_ms, limit: *limit, ..Default::default() };
+    let (prefix, to_ms) = (name.to_owned(), at.map_or(0, |(_, last)| last));
+    let is_of_principal = principal.is_some();
+    let principal = principal.as_ref().map_or("", Pattern::as_str).to_owned();
+    let query = HistoryQuery {
+        prefix,
+        exact: !is_prefix,
+        principal,
+        to_ms,
+        limit: *limit,
+        ..Default::default()
+    };
     let mut history = common.inspector()?.history(query).await?;
     history.claims.retain(|claim| at.is_none_or(|(_, last)| (1..=last).contains(&claim.since_ms)));
-    let report = Report { history, at_ms: *at, is_prefix };
+    let report = Report { history, at_ms: *at, is_prefix, is_of_principal };
     common.output.show(&report)?;
     let Some((first, _)) = at.filter(|at| report.describe_holders(*at).is_none()) else {
         return Ok(Exit::Done);
@@ -363,7 +392,7 @@ mod tests {
             gaps: gaps.to_vec(),
             ..History::default()
         };
-        Report { history, at_ms: None, is_prefix: false }
+        Report { history, at_ms: None, is_prefix: false, is_of_principal: false }
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use futures_util::FutureExt;
+use leasehold_access::Pattern;
 use leasehold_client::internal::page_of_resources;
 use tokio::task::spawn_blocking;
 
@@ -28,9 +29,9 @@ pub(crate) struct ListArgs {
     #[arg(default_value = "", hide_default_value = true)]
     prefix: String,
     /// Print one line for each lease, waiting claim and lock-delay of this owner, such as cn:worker
-    /// or anonymous; needs the `force` permission
-    #[arg(long, value_name = "NAME", value_parser = leasehold_access::Principal::new)]
-    principal: Option<leasehold_access::Principal>,
+    /// or anonymous; a final * matches any suffix. Needs the `force` permission
+    #[arg(long, value_name = "NAME", value_parser = Pattern::new)]
+    principal: Option<Pattern>,
 }
 
 pub(crate) async fn run(common: &Common, args: &ListArgs) -> Result<Exit, Failure> {

@@ -1,6 +1,8 @@
 //! `leasehold status`: a short health report for a cluster and its stores.
 
-use leasehold_admin::{Finding, Health, ServerHealth, Severity};
+use std::collections::BTreeMap;
+
+use leasehold_admin::{Finding, Health, ServerHealth, Severity, rounded};
 use serde_json::{Value, json};
 
 use crate::common::Common;
@@ -29,8 +31,11 @@ Examples:
   leasehold --output json status | jq 'select(.kind == \"cluster\").verdict'")]
 pub(crate) struct StatusArgs {}
 
-const HEADER: &str =
-    "NODE\tADDRESS\tROLE\tTERM\tLEADER\tAPPLIED\tCLAIMS\tLAST TOKEN\tCOMMIT\tVERSION";
+const HEADER: &str = "NODE\tADDRESS\tROLE\tCOMMIT\tAPPLIED\tVERSION";
+/// The width of the text. Only an address or a command that is too long for a line exceeds it.
+const WIDTH: usize = 80;
+/// The indentation of a line that continues the one before it.
+const INDENT: &str = "         ";
 
 pub(crate) async fn run(common: &Common, _args: &StatusArgs) -> Result<Exit, Failure> {
     let health = common.inspector()?.health().await;
@@ -66,15 +71,19 @@ fn json_lines(health: &Health) -> String {
 
 fn text(Health { verdict, cluster_id, servers, findings, .. }: &Health) -> String {
     let (nodes, stores): (Vec<_>, Vec<_>) = servers.iter().partition(|it| it.kind == "node");
-    let table =
-        align_columns([HEADER.to_owned()].into_iter().chain(nodes.iter().map(|it| node_row(it))));
-    let mut lines = Vec::from_iter((!nodes.is_empty()).then_some(table));
+    let mut lines = Vec::from_iter((!nodes.is_empty()).then(|| node_table(&nodes)));
     lines.extend((!cluster_id.is_empty()).then(|| format!("cluster  {cluster_id}")));
-    lines.extend(stores.iter().map(|it| format!("store  {}  {}", it.address, store_summary(it))));
+    let reports = nodes.iter().filter_map(|it| it.node.as_ref()).filter(|_| !cluster_id.is_empty());
+    if let Some(node) = reports.max_by_key(|it| (it.term, it.applied_index)) {
+        let (term, claims, token) = (node.term, node.claims, node.last_token);
+        lines.push(format!("{INDENT}term {term}, {claims} claims, last token {token}"));
+    }
+    lines.extend(stores.iter().map(|it| format!("store    {}  {}", it.address, store_summary(it))));
+    lines.extend(issuer_lines(servers));
     lines.push(format!("verdict  {verdict}"));
     // If the cluster is unhealthy, show only the first finding, because it may cause the others.
     match *verdict {
-        "healthy" => lines.extend(warnings(findings)),
+        "healthy" => lines.extend(warnings(findings).map(|line| wrap(&line))),
         _ if findings.len() == 1 => {}
         _ => lines.push(format!("doctor shows all {} findings. The first is:", findings.len())),
     }
@@ -93,23 +102,58 @@ fn warnings(findings: &[Finding]) -> impl Iterator<Item = String> {
     })
 }
 
+/// Omits the last columns if long names need their space. The JSON has them all.
+fn node_table(nodes: &[&ServerHealth]) -> String {
+    let rows =
+        Vec::from_iter([HEADER.to_owned()].into_iter().chain(nodes.iter().map(|it| node_row(it))));
+    let table = |columns| {
+        align_columns(
+            rows.iter().map(|row| Vec::from_iter(row.split('\t').take(columns)).join("\t")),
+        )
+    };
+    let fits = |table: &String| table.lines().all(|line| line.chars().count() <= WIDTH);
+    (4..=6).rev().map(table).find(fits).unwrap_or_else(|| table(3))
+}
+
 fn node_row(server: &ServerHealth) -> String {
     let ServerHealth { name, address, role, .. } = server;
     let Some(node) = &server.node else {
         let name = if name == address { "-" } else { name };
         let state = if server.up { "up" } else { "no answer" };
-        return format!("{name}\t{address}\t({state}){}", "\t-".repeat(7));
+        return format!("{name}\t{address}\t({state})\t-\t-\t-");
     };
-    format!(
-        "{name}\t{address}\t{role}\t{}\t{}\t{}\t{}\t{}\t{}\t{}",
-        node.term,
-        node.leader.as_deref().unwrap_or("-"),
-        node.applied_index,
-        node.claims,
-        node.last_token,
-        server.commit_ms.map_or("-".to_owned(), |ms| format!("{ms}ms")),
-        node.version
-    )
+    let commit = server.commit_ms.map_or("-".to_owned(), |ms| format!("{ms}ms"));
+    format!("{name}\t{address}\t{role}\t{commit}\t{}\t{}", node.applied_index, node.version)
+}
+
+/// The age of each issuer's keys, on the server with the oldest ones.
+fn issuer_lines(servers: &[ServerHealth]) -> impl Iterator<Item = String> {
+    let mut ages = BTreeMap::new();
+    for keys in servers.iter().flat_map(|server| &server.issuers) {
+        let oldest = ages.entry(&keys.name).or_insert(keys.age_ms);
+        *oldest = oldest.zip(keys.age_ms).map(|(one, other)| one.max(other));
+    }
+    ages.into_iter().map(|(name, age_ms)| match age_ms {
+        Some(age_ms) => format!("issuer   {name}  keys fetched {} ago", rounded(age_ms)),
+        None => format!("issuer   {name}  (no keys)"),
+    })
+}
+
+/// Breaks a line at spaces, but not within a command in backticks, which must stay copyable.
+fn wrap(line: &str) -> String {
+    let mut is_quoted = false;
+    let mut words = line.split(|it| {
+        is_quoted ^= it == '`';
+        it == ' ' && !is_quoted
+    });
+    let mut text = words.next().unwrap_or_default().to_owned();
+    for word in words {
+        let column = text.rsplit('\n').next().map_or(0, |last| last.chars().count());
+        let is_full = column + 1 + word.chars().count() > WIDTH;
+        text += if is_full { "\n  " } else { " " };
+        text += word;
+    }
+    text
 }
 
 fn store_summary(server: &ServerHealth) -> String {
@@ -117,9 +161,9 @@ fn store_summary(server: &ServerHealth) -> String {
         None => "(no answer)".to_owned(),
         Some(store) if store.cluster_id.is_empty() => "(unbound)".to_owned(),
         Some(it) => format!(
-            "{} resources, {} keys, revision {}, highest token {}, {} stale requests refused, \
-             version {}",
-            it.resources, it.keys, it.revision, it.highest_token, it.stale_refused, it.version
+            "version {}\n{INDENT}{} resources, {} keys, {} stale requests refused\n\
+             {INDENT}revision {}, highest token {}",
+            it.version, it.resources, it.keys, it.stale_refused, it.revision, it.highest_token
         ),
     }
 }

@@ -22,7 +22,8 @@ use crate::signals;
 /// Text: time, revision, event, resource, token and holder, separated by tabs; "-" stands for none.
 /// The time is when the event happened, by the clock of a lease node. Kind and note follow, as in
 /// `get`. JSON: time, revision, event, resource, token, holder, claim_id (in hex), ttl_ms, kind,
-/// slot, slots, note; null for none.
+/// slot, slots, note, principal; null for none. The principal is the authenticated name of the
+/// holder, and needs the `force` permission.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -46,6 +47,7 @@ struct EventLine {
     resource: String,
     token: Option<u64>,
     holder: String,
+    principal: Option<String>,
     claim_id: String,
     ttl_ms: Option<u64>,
     #[serde(flatten)]
@@ -73,6 +75,7 @@ impl From<WatchEvent> for EventLine {
             resource: happened.resource.to_string(),
             token: token.map(|token| token.get()),
             holder: happened.holder.to_string(),
+            principal: Some(happened.principal.to_string()).filter(|it| !it.is_empty()),
             claim_id: format!("{:016x}", happened.claim_id),
             ttl_ms: ttl.map(ms),
             terms: KindAndNote::new(happened.lease_kind, happened.slot, &happened.note),

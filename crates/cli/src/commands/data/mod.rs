@@ -6,6 +6,7 @@ mod install_sql;
 mod keys;
 mod prune;
 mod psql;
+mod usage;
 
 use std::path::PathBuf;
 
@@ -44,6 +45,7 @@ Examples:
   leasehold data get jobs/nightly status              # only to look, without a lease
   leasehold data list jobs/nightly
   leasehold data fence jobs/nightly --token \"$token\"
+  leasehold data usage
   leasehold data backup store.backup
   leasehold data restore store.backup                 # into an empty store
   leasehold data adopt prod-7f3c9a12e04b55d1          # binds an unbound store
@@ -90,6 +92,20 @@ enum DataCommand {
     Append(ValueArgs),
     /// Make the store refuse smaller tokens from now on, without writing data
     Fence(FenceArgs),
+    /// Show the stored bytes and the quota of each prefix
+    ///
+    /// Each key counts with its value, the name of its resource, and 64 more bytes. The store's
+    /// access file sets the quotas. Needs the `inspect` permission for PREFIX. JSON: bytes, prefixes
+    /// (prefix, bytes, quota_bytes or null, is_default_quota)
+    #[command(after_long_help = "\
+Examples:
+  leasehold data usage
+  leasehold data usage apps/billing/")]
+    Usage {
+        /// Only resources whose names start with this
+        #[arg(default_value = "", hide_default_value = true)]
+        prefix: String,
+    },
     /// Back up all values of a running store
     ///
     /// The transfer has no overall time limit. It fails if the store sends nothing for --timeout.
@@ -224,6 +240,7 @@ pub(crate) async fn run(common: &Common, args: &DataArgs) -> Result<Exit, Failur
         DataCommand::Fence(fence) => store.fence(fence).await,
         DataCommand::Get(get) => store.get(get).await,
         DataCommand::List(list) => store.list(list).await,
+        DataCommand::Usage { prefix } => usage::run(common, prefix).await,
         DataCommand::Backup(target) => backup::back_up(common, target).await,
         DataCommand::Restore { file, binding } => {
             common.output.show(&backup::restore(common, file, binding).await?)?;

@@ -1,8 +1,13 @@
 //! `leasehold revoke`: takes a lease away from its holder safely.
 
+mod many;
+
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use clap::ArgGroup;
+use clap::builder::NonEmptyStringValueParser;
+use leasehold_access::Pattern;
 use leasehold_types::{FencingToken, command_line};
 use serde::Serialize;
 use tokio::time::timeout;
@@ -29,19 +34,37 @@ const PROGRESS_AFTER: Duration = Duration::from_secs(1);
 /// Needs the `force` permission. The reason is written to the log of the lease node. Exits with 76
 /// if the lease had already ended. An interrupted command does not undo the revocation.
 ///
-/// JSON: resource, token, ended, ends_in_ms (null if the lease has ended).
+/// With --principal or --prefix, it lists all matching leases, asks for a confirmation, and revokes
+/// those that it has listed. That also needs the `inspect` permission. It does not end waiting
+/// claims, and does not keep a client from acquiring again: remove its access rule first.
+///
+/// JSON, for each lease: resource, token, ended, ends_in_ms (null if the lease has ended).
 #[derive(Debug, clap::Args)]
+#[command(group = ArgGroup::new("many").multiple(true).conflicts_with_all(["name", "token"]))]
 #[command(after_long_help = "\
 Examples:
   leasehold get services/api
   leasehold revoke services/api --token 1873123 --reason \"moving the leader off host w7\"
-  leasehold revoke orders --token 1873125 --reason \"shard 3 hangs\" --no-wait")]
+  leasehold revoke orders --token 1873125 --reason \"shard 3 hangs\" --no-wait
+  leasehold revoke --principal cn:worker --reason \"stolen certificate\"
+  leasehold revoke --prefix apps/billing/ --reason \"the team has left\" --yes")]
 pub(crate) struct RevokeArgs {
     /// Name of the resource
-    name: String,
+    #[arg(required_unless_present = "many")]
+    name: Option<String>,
     /// The token of the lease, as `get` shows it
     #[arg(long, value_parser = parse_token, allow_negative_numbers = true)]
-    token: FencingToken,
+    #[arg(required_unless_present = "many")]
+    token: Option<FencingToken>,
+    /// Revoke the leases of this owner, such as cn:worker; a final * matches any suffix
+    #[arg(long, value_name = "NAME", value_parser = Pattern::new, group = "many")]
+    principal: Option<Pattern>,
+    /// Revoke the leases of the resources whose names start with this
+    #[arg(long, value_parser = NonEmptyStringValueParser::new(), group = "many")]
+    prefix: Option<String>,
+    /// Do not ask for a confirmation
+    #[arg(long, requires = "many")]
+    yes: bool,
     /// Why the lease is revoked
     #[arg(long, value_name = "TEXT")]
     reason: String,
@@ -68,7 +91,10 @@ impl Show for RevokeOutput<'_> {
 }
 
 pub(crate) async fn run(common: &Common, args: &RevokeArgs) -> Result<Exit, Failure> {
-    let (name, token, admin) = (&args.name, args.token, common.cluster_admin()?);
+    let Some((name, token)) = args.name.as_ref().zip(args.token) else {
+        return many::run(common, args).await;
+    };
+    let admin = common.cluster_admin()?;
     let answer = admin.revoke(name, token, &args.reason).await;
     let mut ends_in = answer.map_err(|error| match error.reason_and_exit_code().1 {
         LEASE_LOST => Failure {
