@@ -1,7 +1,9 @@
 """Renders the Helm chart, and checks who can reach its ports and which keys its pods get. Needs Helm, but no Kubernetes."""
 
+import base64
 import itertools
 import shutil
+import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 from subprocess import CompletedProcess
@@ -20,6 +22,8 @@ TLS = "tls.serverSecret=server,tls.clientSecret=operator"
 PEER = "tls.peerSecret=peer"
 ACCESS = "accessSecret=rules,tls.storeSecret=store"
 BEARER = "nodes.settings.tls.require_client_certificate=false,store.settings.tls.require_client_certificate=false"
+TEAMS = "secure=true,teams.enabled=true"
+OIDC = "teams.oidc.url=https://login.corp.example,teams.oidc.audience=leasehold,teams.oidc.teamGroup=team-{namespace}"
 SECTIONS = ["nodes.settings.tls", "nodes.settings.peer_tls", "store.settings.tls"]
 
 # Values that leave a port open, and the cause that the refusal names.
@@ -41,6 +45,8 @@ CLOSED = [
     "secure=true",
     "secure=true,certManager=true",
     f"secure=true,{BEARER}",
+    TEAMS,
+    f"{TEAMS},{BEARER},accessSecret=own",
     "secure=true,store.enabled=false,store.settings.tls.plain_text=true",
     "secure=true,nodes.settings.tls.plain_text=null,nodes.settings.tls.require_client_certificate=null",
     f"{TLS},{PEER}",
@@ -92,6 +98,11 @@ def secrets() -> Iterator[Path]:
         (directory / "access").mkdir()
         (directory / "access" / "access.toml").write_text('[[rule]]\nprincipals = ["cn:client"]\nresources = [""]\nmay = ["admin"]\n')
         yield directory
+
+
+def access_file(manifests: list[Manifest], key: str = "access.toml") -> str:
+    [secret] = [it for it in manifests if it["kind"] == "Secret"]
+    return base64.b64decode(secret["data"][key]).decode()
 
 
 def assert_servers_accept_their_settings(manifests: list[Manifest], secrets: Path) -> None:
@@ -168,6 +179,8 @@ def test_a_quoted_switch_means_the_same_to_the_chart_and_to_the_server(section: 
         (f"plainText=true,{TLS}", "127.0.0.1", False, {"operator/ca.crt", "operator/tls.crt", "operator/tls.key"}),
         (f"plainText=true,{TLS},{ACCESS},{BEARER}", "0.0.0.0", False, {"operator/ca.crt"}),
         (f"secure=true,{BEARER}", "0.0.0.0", False, {"operator/ca.crt"}),
+        (f"{TEAMS},{OIDC}", "0.0.0.0", False, {"operator/ca.crt"}),
+        (TEAMS, "127.0.0.1", False, {"operator/ca.crt", "operator/tls.crt", "operator/tls.key"}),
         ("secure=true", "127.0.0.1", False, {"operator/ca.crt", "operator/tls.crt", "operator/tls.key"}),
     ],
 )
@@ -215,3 +228,89 @@ def test_the_network_policy_opens_the_metrics_ports_only_on_request(values: str,
     [policy] = [it for it in render(values) if it["kind"] == "NetworkPolicy"]
     ports = {port["port"] for rule in policy["spec"]["ingress"] for port in rule["ports"]}
     assert ports == {7100, 7200, 7300, 7600} | ({7400, 7500} if is_open else set())
+
+
+@pytest.mark.parametrize("values", [TEAMS, f"{TEAMS},accessSecret=own", f"{TEAMS},store.postgres.urlSecret=database"])
+def test_with_teams_only_nodes_and_stores_get_a_service_account_token(values: str) -> None:
+    manifests = render(f"{values},init=true,backup.existingClaim=backups")
+    for component, pod in pods(manifests).items():
+        is_server, mounts = component in ("node", "store"), {it["mountPath"] for it in pod["containers"][0]["volumeMounts"]}
+        assert pod["automountServiceAccountToken"] is False
+        assert pod.get("serviceAccountName") == ("leasehold-server" if is_server else None)
+        assert any("projected" in volume for volume in pod["volumes"]) == is_server
+        assert ({"/var/run/secrets/kubernetes.io/serviceaccount", "/data"} <= mounts) == is_server
+        assert (variables(pod).get("LEASEHOLD__TLS__REQUIRE_CLIENT_CERTIFICATE") == "false") == is_server
+        assert ("own/oidc-ca.crt" not in mounted_files(pod)) and "LEASEHOLD__PEER_TLS__REQUIRE_CLIENT_CERTIFICATE" not in variables(pod)
+    [role], [binding] = ([it for it in manifests if it["kind"].endswith(kind)] for kind in ("Role", "RoleBinding"))
+    assert role["rules"] == [{"apiGroups": [""], "resources": ["configmaps"], "resourceNames": ["leasehold-ca"], "verbs": ["get"]}]
+    assert [it["name"] for it in binding["subjects"]] == ["system:authenticated"]
+
+
+def test_a_store_in_postgresql_has_a_directory_for_the_keys_of_issuers() -> None:
+    pod = pods(render(f"{TEAMS},store.postgres.urlSecret=database"))["store"]
+    assert {"name": "data", "emptyDir": {}} in pod["volumes"] and variables(pod)["LEASEHOLD__DATA_DIR"] == "/data"
+
+
+def test_quotas_and_an_oidc_issuer_change_only_the_access_file_of_the_servers(secrets: Path) -> None:
+    ca = secrets / "server" / "ca.crt"
+    quotas = "quotas.teams/{namespace}/=500MiB,quotas.teams/billing/=1.5Gi,quotas.gone/=null"
+    manifests = render(
+        f"{TEAMS},{OIDC},{quotas},teams.prefix=teams/{{namespace}}/,teams.oidc.operatorGroup=Platform Team", f"--set-file=teams.oidc.ca={ca}"
+    )
+    before, after = pods(render(TEAMS)), pods(manifests)
+    assert (before["node"], before["store"]) == (after["node"], after["store"])
+    assert access_file(manifests, "oidc-ca.crt") == ca.read_text()
+    assert {it["prefix"]: it["bytes"] for it in tomllib.loads(access_file(manifests))["quota"]} == {
+        "teams/{namespace}/": "500MiB",
+        "teams/billing/": "1.5Gi",
+    }
+    (secrets / "teams.toml").write_text(access_file(manifests))
+    check = lambda *words: attempt(LEASEHOLD, "access", "check", "--file", secrets / "teams.toml", *words)
+    for client in ["--as=jwt:k8s:system:serviceaccount:billing:default"], ["--as=jwt:oidc:ann", "--group=team-billing"]:
+        assert "allowed by rule" in check(*client, "write", "teams/billing/x").stdout
+        assert check(*client, "read", "teams/search/x").returncode and check(*client, "admin").returncode
+    assert "allowed by rule" in check("--as=jwt:oidc:bob", "--group=Platform Team", "admin").stdout
+
+
+def test_each_release_has_an_audience_of_its_own() -> None:
+    [issuer] = tomllib.loads(access_file(render(TEAMS, "--namespace=prod")))["issuer"]
+    assert issuer == {"name": "k8s", "audience": "leasehold.prod.svc", "keys": "kubernetes"}
+
+
+def test_the_values_of_a_chart_without_teams_get_their_defaults() -> None:
+    """`helm upgrade --reuse-values` passes the values of an older chart."""
+    assert render("secure=true,teams=null,quotas=null") == render("secure=true")
+    assert render(f"{TEAMS},teams.prefix=null,teams.oidc=null") == render(TEAMS)
+    assert render(f"{TEAMS},{OIDC},teams.oidc.groupsClaim=null,teams.oidc.ca=null") == render(f"{TEAMS},{OIDC}")
+
+
+@pytest.mark.parametrize(
+    ("values", "words"),
+    [
+        ("plainText=true,teams.enabled=true", "Set secure=true"),
+        ("secure=true,teams=true", "must be a map"),
+        ("secure=true,teams.prefix=a/{namespace}/", "Set teams.enabled=true"),
+        (f"secure=true,{OIDC}", "Set teams.enabled=true"),
+        (f"{TEAMS},accessSecret=own,{OIDC}", "Move it to your file"),
+        (f"{TEAMS},store.settings.tls.require_client_certificate=true", "have no certificate"),
+        *(
+            (f"{TEAMS},teams.prefix={prefix}", "must contain {namespace}/ once")
+            for prefix in ["", "apps/", "a/{namespace}", "a/{namespace}-x/", "a/{namespace}/{namespace}/", "a/{team}/", "a/{namespace}/*/"]
+        ),
+        (f"{TEAMS},{OIDC},teams.oidc.url=http://login.corp.example", "https URL"),
+        (f"{TEAMS},{OIDC},teams.oidc.url=https://login.corp.example/.well-known/openid-configuration", "https URL"),
+        (f"{TEAMS},{OIDC},teams.oidc.audience=", "the claim `aud`"),
+        (f"{TEAMS},{OIDC},teams.oidc.ca=ca.pem", "--set-file"),
+        (f"{TEAMS},{OIDC},teams.oidc.teamGroup=", "gives nobody a permission"),
+        (f"{TEAMS},{OIDC},teams.oidc.teamGroup=teams", "must contain {namespace} once"),
+        (f"{TEAMS},{OIDC},teams.oidc.teamGroup=team-{{namespace}}-dev", "must contain {namespace} once"),
+        (f"{TEAMS},{OIDC},teams.oidc.operatorGroup=*", "the name of one group"),
+        ("secure=true,quotas.apps=1GiB", "ends with a slash"),
+        ("secure=true,quotas.apps/=500", "a size with a unit"),
+        ("secure=true,quotas.apps/=0MiB", "a size with a unit"),
+        ("plainText=true,quotas.apps/=1GiB", "Set secure=true"),
+        ("secure=true,accessSecret=own,quotas.apps/=1GiB", "Move the quota to your file"),
+    ],
+)
+def test_a_bad_value_for_teams_is_refused_with_its_remedy(values: str, words: str) -> None:
+    assert_refused(template(values), words)

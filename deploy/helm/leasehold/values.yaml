@@ -19,6 +19,30 @@ applications: {}
 # With `secure`: cert-manager creates two CAs, and issues all certificates.
 certManager: false
 
+# With `secure`: one cluster for many teams, as in docs/teams.md.
+teams:
+  # The servers accept the tokens of service accounts whose audience is NAME.NAMESPACE.svc. A change restarts the servers.
+  # With your own `accessSecret`, that file needs the issuer with keys = "kubernetes", and its rule.
+  enabled: false
+  # What the service accounts of a namespace may use. Keep the prefixes of `applications` outside of it, because otherwise
+  # a namespace with a matching name shares them.
+  prefix: "apps/{namespace}/"
+  # An OIDC issuer for people. The web UI then has a Service and no certificate, and each viewer enters a token.
+  oidc:
+    # The issuer's URL, as in the claim `iss`.
+    url: ""
+    # The claim `aud` of its tokens, which is usually the client id.
+    audience: ""
+    # The CA of its certificate: --set-file teams.oidc.ca=FILE. Empty: the public CAs.
+    ca: ""
+    groupsClaim: groups
+    # The group that may use the prefix of a namespace, such as "team-{namespace}".
+    teamGroup: ""
+    # The group that has all permissions.
+    operatorGroup: ""
+# With `secure`: the bytes that a prefix may have in the store, such as {"apps/{namespace}/": 500MiB, apps/billing/: 10GiB}.
+quotas: {}
+
 # Allows ports without TLS, which serve every pod that can connect. Without access rules, each of these pods is an admin, and
 # the web UI asks for no key. `plain_text: true` in the settings of nodes or stores also needs this value.
 plainText: false
@@ -106,7 +130,8 @@ tls:
   # For the peer port. Use a dedicated CA.
   peerSecret: ""
 
-# A Secret with the key `access.toml`, which contains all access rules. It replaces `applications`.
+# A Secret with the key `access.toml`, which contains all access rules. It replaces `applications`, `quotas`, `teams.prefix`
+# and `teams.oidc`.
 accessSecret: ""
 
 podSecurityContext:

@@ -6,6 +6,9 @@ secure: bool
 plainText: bool
 applications: map
 certManager: bool
+teams: {enabled: bool, prefix: string,
+  oidc: {url: string, audience: string, ca: string, groupsClaim: string, teamGroup: string, operatorGroup: string}}
+quotas: map
 image: {repository: string, tag: string, pullPolicy: string, pullSecrets: list}
 nodes: {replicas: number, volume: &volume {size: string, storageClass: string}, settings: map, resources: map, podAnnotations: map, podSpec: map}
 store: {enabled: bool, replicas: number, postgres: {urlSecret: string, caSecret: string}, volume: *volume, settings: map, resources: map,
@@ -50,6 +53,11 @@ monitoring: {enabled: bool, rules: string, labels: map}
 {{- end }}
 {{- end }}
 
+{{/* "true" if the text is empty, or a prefix that the servers refuse. */}}
+{{- define "leasehold.isMistypedPrefix" -}}
+{{ if regexMatch `^$|[*]|/[,;]|[,;] |^["']|(^|/)\s|\s(/|$)` . }}true{{ end }}
+{{- end }}
+
 {{/* Checks the values, and adds the defaults of `secure`. Each template begins with this, because Helm renders them in its own order. */}}
 {{- define "leasehold.check" -}}
 {{- $name := include "leasehold.name" . }}{{ $v := .Values }}
@@ -61,6 +69,7 @@ monitoring: {enabled: bool, rules: string, labels: map}
     {{- include "leasehold.fail" (list "%v is not a value of this chart, because %v. Remove it from your values, or upgrade with --reset-then-reuse-values --set %v=null." $key $reason $key) }}
   {{- end }}
 {{- end }}
+{{- include "leasehold.addDefaults" (list $v (include "leasehold.teamDefaults" . | fromYaml)) }}
 {{- /* A parent chart adds the first two keys. Helm can keep the other two as null. */}}
 {{- include "leasehold.checkTypes" (list "" (omit $v "global" "enabled" "grantKeysSecret" "prune") (include "leasehold.types" . | fromYaml)) }}
 {{- if $v.secure }}
@@ -85,7 +94,7 @@ monitoring: {enabled: bool, rules: string, labels: map}
   {{- end }}
   {{- /* An empty prefix would give the application every resource. The servers refuse the other forms. */}}
   {{- range $prefixes }}
-    {{- if or (kindIs "invalid" .) (regexMatch `^$|[*]|/[,;]|[,;] |^["']|(^|/)\s|\s(/|$)` (toString .)) }}
+    {{- if or (kindIs "invalid" .) (include "leasehold.isMistypedPrefix" (toString .)) }}
       {{- include "leasehold.fail" (list "applications.%v has the prefix %v. Write prefixes such as {jobs/,billing/}, without spaces, stars or a final comma." $application (toJson .)) }}
     {{- end }}
   {{- end }}
@@ -126,4 +135,6 @@ monitoring: {enabled: bool, rules: string, labels: map}
   {{- end }}
 {{- end }}
 {{- include "leasehold.checkPorts" . }}
+{{- include "leasehold.checkTeams" . }}
+{{- include "leasehold.checkQuotas" . }}
 {{- end }}

@@ -34,6 +34,11 @@ metadata:
   labels: { {{- include "leasehold.labels" (prepend (slice . 2) $) }}}
 {{- end }}
 
+{{/* "true" for a pod that fetches the keys of the API server: one with the access file. Takes the same list as "leasehold.pod". */}}
+{{- define "leasehold.fetchesKeys" -}}
+{{ if and (first .).Values.teams.enabled (hasKey (last .) "access") }}true{{ end }}
+{{- end }}
+
 {{/* The fields of a pod besides its container. Takes the context, a component, its values, and its Secrets by directory. */}}
 {{- define "leasehold.pod" -}}
 {{- $ := first . }}
@@ -41,6 +46,8 @@ metadata:
 {{- $pullSecrets := list }}
 {{- range $.Values.image.pullSecrets }}{{ $pullSecrets = append $pullSecrets (dict "name" .) }}{{ end }}
 {{- with $pullSecrets }}{{ $_ := set $spec "imagePullSecrets" . }}{{ end }}
+{{- $fetchesKeys := include "leasehold.fetchesKeys" . }}
+{{- if $fetchesKeys }}{{ $_ := set $spec "serviceAccountName" (print (include "leasehold.name" $) "-server") }}{{ end }}
 {{- if has (index . 1) (list "node" "store") }}
   {{- $selector := dict "matchLabels" (printf "labels: {%s}" (include "leasehold.labels" (slice . 0 2)) | fromYaml).labels }}
   {{- $terms := list }}
@@ -53,12 +60,22 @@ metadata:
 {{- toYaml $spec }}
 {{- /* Only these keys are mounted, because a Secret can have more. That of a database's CA often has the CA's private key. */}}
 {{- $keys := dict "access" (list "access.toml") "ca" (list "ca.crt") "postgres" (list "ca.crt") }}
+{{- /* This file exists even without an OIDC issuer, because a new mount would restart the servers. */}}
+{{- if and $fetchesKeys (include "leasehold.writesRules" $) }}{{ $_ := set $keys "access" (list "access.toml" "oidc-ca.crt") }}{{ end }}
 volumes:
 {{- range $folder, $secret := last . }}{{ if $secret }}
   {{- $items := list }}
   {{- range get $keys $folder | default (list "ca.crt" "tls.crt" "tls.key") }}{{ $items = append $items (dict "key" . "path" .) }}{{ end }}
   - {name: {{ $folder }}, secret: {secretName: {{ quote $secret }}, items: {{ toJson $items }}, defaultMode: 288}} # 0440
 {{- end }}{{ end }}
+{{- if $fetchesKeys }}
+  - name: kubernetes
+    projected:
+      defaultMode: 288
+      sources:
+        - serviceAccountToken: {path: token}
+        - configMap: {name: kube-root-ca.crt, items: [{key: ca.crt, path: ca.crt}]}
+{{- end }}
 {{- end }}
 
 {{/*
@@ -77,6 +94,9 @@ volumeMounts:
 {{- range $folder, $secret := last . }}{{ if $secret }}
   - {name: {{ $folder }}, mountPath: /etc/leasehold/{{ $folder }}, readOnly: true}
 {{- end }}{{ end }}
+{{- if include "leasehold.fetchesKeys" . }}
+  - {name: kubernetes, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
+{{- end }}
 {{- end }}
 
 {{/* The probes of a node or a store. They use HTTP, because the gRPC probes of Kubernetes cannot use TLS. */}}
@@ -121,6 +141,21 @@ tls: {{ include "leasehold.tls" (list "server" .Values.tls.serverSecret) }}
 {{ if .Values.accessSecret }}access: /etc/leasehold/access/access.toml{{ end }}
 {{- end }}
 
+{{/* The defaults that nodes and stores share. A client with a token has no certificate. */}}
+{{- define "leasehold.securityDefaults" -}}
+{{ if .Values.teams.enabled }}tls: {require_client_certificate: false}{{ end }}
+{{- end }}
+
+{{/* "true" if the chart writes the access file. */}}
+{{- define "leasehold.writesRules" -}}
+{{ if and .Values.secure (eq .Values.accessSecret (print (include "leasehold.name" .) "-rules")) }}true{{ end }}
+{{- end }}
+
+{{/* The audience of the tokens of service accounts. It names the release, so that no other service accepts these tokens. */}}
+{{- define "leasehold.audience" -}}
+{{ include "leasehold.name" . }}.{{ .Release.Namespace }}.svc
+{{- end }}
+
 {{/* Turns nested settings into variables. Takes their path in the values, the chart's settings, and the user's. */}}
 {{- define "leasehold.settings" -}}
 {{- $path := index . 0 }}{{ $own := index . 1 }}{{ $users := index . 2 }}
@@ -157,7 +192,10 @@ volumeClaimTemplates:
       {{- end }}
 {{- end }}
 
-{{/* "true" if the web UI needs a certificate of its own. It may then listen only on loopback. */}}
+{{/*
+"true" if the web UI needs a certificate of its own. It may then listen only on loopback. `teams.enabled` alone keeps it so,
+because the operator has no token.
+*/}}
 {{- define "leasehold.uiIsPrivate" -}}
-{{ if and .Values.tls.serverSecret (dig "tls" "require_client_certificate" true .Values.nodes.settings) }}true{{ end }}
+{{ if and .Values.tls.serverSecret (dig "tls" "require_client_certificate" true .Values.nodes.settings) (not .Values.teams.oidc.url) }}true{{ end }}
 {{- end }}

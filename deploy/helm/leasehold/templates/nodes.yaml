@@ -21,7 +21,7 @@ A service mesh must forward the peer port as plain TCP, because the nodes authen
 Istio reads the port's appProtocol, or its name.
 */}}
 {{- $opaque := dict "config.linkerd.io/opaque-ports" "7200" }}
-{{- $defaults := dict "cluster_name" $name }}
+{{- $defaults := set (include "leasehold.securityDefaults" . | fromYaml) "cluster_name" $name }}
 {{- /* Without TLS between the nodes, any program at a dead member's address could become a member. */}}
 {{- if and .Values.tls.peerSecret (not (dig "peer_tls" "plain_text" false .Values.nodes.settings)) }}
   {{- $_ := set $defaults "timing" (dict "replace_emptied_after" "1m") }}

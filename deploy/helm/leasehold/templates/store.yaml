@@ -6,8 +6,8 @@ engine: postgres
 postgres: {url: $(URL){{ if .Values.store.postgres.caSecret }}, ca: /etc/leasehold/postgres/ca.crt{{ end }}}
 {{- else }}
 engine: embedded
-data_dir: /data
 {{- end }}
+data_dir: /data
 {{ include "leasehold.security" . }}
 {{- end }}
 
@@ -34,12 +34,14 @@ spec:
       annotations: {{ toJson .Values.store.podAnnotations }}
     spec:
       {{- include "leasehold.pod" $pod | nindent 6 }}
+        {{- if $postgres }}
+        # The store saves the keys of issuers here, so that its process can restart during an outage of the issuer.
+        - {name: data, emptyDir: {}}
+        {{- end }}
       containers:
         - args: [store]
           {{- include "leasehold.container" $pod | nindent 10 }}
-            {{- if not $postgres }}
             - {name: data, mountPath: /data}
-            {{- end }}
           ports:
             - {name: client, containerPort: 7300}
             - {name: metrics, containerPort: 7500}
@@ -51,7 +53,8 @@ spec:
             {{- include "leasehold.endpoints" . | nindent 12 }}
             {{- include "leasehold.credentials" . | nindent 12 }}
             {{- $own := include "leasehold.storeSettings" . | fromYaml }}
-            {{- include "leasehold.settings" (list "store.settings" $own .Values.store.settings) | indent 12 }}
+            {{- $defaults := include "leasehold.securityDefaults" . | fromYaml }}
+            {{- include "leasehold.settings" (list "store.settings" $own (mergeOverwrite $defaults .Values.store.settings)) | indent 12 }}
   {{- if not $postgres }}
   serviceName: {{ $name }}
   # With this policy, an upgrade also replaces a pod that cannot start.
