@@ -13,7 +13,8 @@ import socket
 import subprocess
 import sys
 import tarfile
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from testkit import ROOT, Failure, Process, attempt, run, temporary_directory, wait_for
@@ -146,15 +147,16 @@ class Kubernetes:
         self.processes = []
         self.start("etcd")
         self.start("containerd", "--config=containerd.toml")
-        self.start(
+        self.start_restartable(
             "kube-apiserver",
             "--etcd-servers=http://127.0.0.1:2379",
             "--cert-dir=certs",
             f"--advertise-address={IP}",
             "--token-auth-file=tokens",
-            "--service-account-key-file=sa.key",
+            "--authorization-mode=RBAC",
+            "--service-account-key-file=sa.pub",
             "--service-account-signing-key-file=sa.key",
-            "--service-account-issuer=test",
+            "--service-account-issuer=https://kubernetes.default.svc",
             "--service-cluster-ip-range=10.98.0.0/16",
             "--kubelet-preferred-address-types=InternalIP",
         )
@@ -170,7 +172,7 @@ class Kubernetes:
         )
         self.start("kube-scheduler", config, "--leader-elect=false")
         self.start("kube-proxy", config, "--proxy-mode=nftables", "--conntrack-max-per-core=0", "--oom-score-adj=0")
-        self.start("kubelet", config, "--config=kubelet.json", f"--node-ip={IP}")
+        self.start_restartable("kubelet", config, "--config=kubelet.json", f"--node-ip={IP}")
         self.start("coredns")
         # As in most clouds, a PersistentVolumeClaim is bound only when a pod uses it.
         create(
@@ -194,6 +196,34 @@ class Kubernetes:
 
     def start(self, *command):
         self.processes.append(Process(self.directory, command[0], command, cwd=self.directory))
+
+    def start_restartable(self, *command: str) -> None:
+        """A shell starts the program again after `stopped`, because a process that a test starts would end with that test."""
+        script = """while :; do
+            "$0" "$@" & echo $! > "$0.pid"; wait
+            [ -e "$0.stop" ] || exit 1
+            rm "$0.pid"; while [ -e "$0.stop" ]; do sleep 0.2; done
+        done"""
+        self.processes.append(Process(self.directory, command[0], ["sh", "-c", script, *command], cwd=self.directory))
+
+    @contextmanager
+    def stopped(self, program: str) -> Iterator[None]:
+        """Kills the API server or the kubelet, and starts it again after the block."""
+        marker, pid = self.write(f"{program}.stop", ""), self.directory / f"{program}.pid"
+        try:
+            os.kill(int(pid.read_text()), signal.SIGKILL)
+            wait_for(lambda: not pid.exists(), f"the end of {program}")
+            yield
+        finally:
+            marker.unlink()
+            wait_for(pid.exists, f"the start of {program}", *self.processes)
+            self.wait_for("kubectl", "get", "--raw=/readyz")
+            self.wait_for("kubectl", "get", "--raw=/api/v1/nodes/node/proxy/healthz")
+
+    def set_signing_keys(self, *keys: str) -> None:
+        """After its next start, the API server signs tokens with the first of these private keys, and accepts all of them."""
+        self.write("sa.key", keys[0])
+        self.write("sa.pub", "".join(run("openssl", "pkey", "-pubout", input=key) for key in keys))
 
     def wait_for(self, *command):
         wait_for(lambda: attempt(*command).returncode == 0, " ".join(command), *self.processes, pause=0.5)
@@ -228,7 +258,7 @@ class Kubernetes:
         )
         os.chmod(os.environ["KUBECONFIG"], 0o600)
         self.write("tokens", "secret,admin,1,system:masters\n")
-        self.write("sa.key", run("openssl", "genrsa"))
+        self.set_signing_keys(run("openssl", "genrsa"))
         self.write(
             "cni/pods.conflist",
             {

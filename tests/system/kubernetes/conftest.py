@@ -2,6 +2,7 @@
 
 import itertools
 import os
+from collections.abc import Iterator
 
 import pytest
 
@@ -22,6 +23,16 @@ def kubernetes():
 
 @pytest.fixture
 def release(kubernetes):
+    yield from new_release(kubernetes)
+
+
+@pytest.fixture(scope="module")
+def shared_release(kubernetes):
+    """One release for all tests of a file, which must not use `release`."""
+    yield from new_release(kubernetes)
+
+
+def new_release(kubernetes: Kubernetes) -> Iterator[Release]:
     """A Helm release that is not installed yet. Its namespace enforces the strictest Pod Security Standard."""
     namespace = next(NAMESPACES)
     kubectl("create", "namespace", namespace)

@@ -32,7 +32,7 @@ class Release:
 
     def block(self, words, document="kubernetes.md", language="sh"):
         """The only code block of a document that contains these words, adapted to this namespace."""
-        return block(document, words, language).replace(".default.svc", f".{self.namespace}.svc")
+        return block(document, words, language).replace(".default.svc", f".{self.namespace}.svc").replace("-n default", f"-n {self.namespace}")
 
     def shell(self, script):
         return run("bash", "-ec", script, cwd=self.directory)

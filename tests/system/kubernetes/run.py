@@ -2,7 +2,7 @@
 """Runs the Kubernetes tests in new Linux namespaces, so that they leave nothing behind. Other arguments go to pytest.
 
     deploy/release
-    tests/system/kubernetes/run.py                     the released files, the secure install and a rolling upgrade
+    tests/system/kubernetes/run.py                     the released files, the secure install, teams and a rolling upgrade
     tests/system/kubernetes/run.py --long              also faults, backups, TLS, PostgreSQL and misuse
     tests/system/kubernetes/run.py --long -k volume    the tests with this word in their name
 

@@ -252,7 +252,7 @@ def test_a_lease_survives_enabling_tls_and_access_rules(release):
         release.shell(f"{release.block('tls.plain_text=false').rstrip()} --set {optional}")
         lease.wait_for_rival()
     release.wait_until_healthy()
-    assert "without TLS" not in release.run("status"), "a port accepts plain text"
+    assert "without TLS" not in " ".join(release.run("status").split()), "a port accepts plain text"
     for command in ["acquire", "anonymous"], ["data", "get", "job", "key"]:
         assert attempt(*release.client(release.identity()[0], *command)).returncode == 77, f"an unauthenticated client may {command}"
     release.run("lock", "job", "--", "leasehold", "data", "put", "job", "key", "value")
@@ -335,6 +335,32 @@ def test_two_stores_in_postgresql_refuse_a_late_write_even_after_a_restart(relea
         late = attempt("leasehold", f"--store={pod['status']['podIP']}:7300", "data", "put", "jobs/report", "status", "late", "--token=1")
         assert late.returncode == 73, late.stderr
     assert_fails(release.try_helm("upgrade", "--reset-values"), "another database")
+
+
+OWN_ACCESS_FILE = """
+issuer = [{name = "pods", audience = "own", keys = "kubernetes"}]
+rule = [
+    {principals = ["cn:operator"], resources = [""], may = ["admin", "inspect"]},
+    {principals = ["cn:store"], resources = [""], may = ["store"]},
+    {principals = ["jwt:pods:system:serviceaccount:{namespace}:*"], resources = ["{namespace}/"], may = ["hold", "write"]},
+]
+"""
+
+
+@pytest.mark.long
+def test_stores_in_postgresql_accept_the_service_accounts_of_an_own_access_file(release):
+    release.create_secrets()
+    kubectl("create", "secret", "generic", "own", f"--from-literal=access.toml={OWN_ACCESS_FILE}")
+    values = "store.settings.postgres.allow_unreplicated=true,teams.enabled=true,accessSecret=own"
+    release.shell(f"{start_postgresql(release.directory)}{release.block('install-sql').rstrip()} --set {values}")
+    release.wait_until_healthy()
+    token, resource = release.directory / "token", f"{release.namespace}/job"
+    token.write_text(kubectl("create", "token", "default", "--audience=own"))
+    client = release.client(release.identity()[0], f"--bearer-file={token}")
+    run(*client, "lock", resource, "--wait=1m", "--", *client, "data", "put", resource, "key", "value")
+    for pod in release.get("pods", "store").values():
+        saved = Path("/var/lib/kubelet/pods", pod["metadata"]["uid"], "volumes/kubernetes.io~empty-dir/data/issuer-pods.json")
+        release.wait(saved.exists, "the saved keys of a store")
 
 
 @pytest.mark.long
