@@ -305,6 +305,12 @@ def waiting_suites(seed):
             tools="go go-drivers java node postgresql pgbouncer",
             needs=(WHEEL, JARS, NPM_PACKAGE),
         ),
+        Suite("issuers", "pytest tests/system/teams/test_tokens.py tests/system/teams/test_quotas.py -n 6", gate=True, tools="postgresql"),
+        Suite(
+            "issuer-libraries", "pytest tests/system/teams/test_libraries.py -n 4", tools="go java node", needs=(PLAIN_GO_DRIVER, JARS, NPM_PACKAGE)
+        ),
+        Suite("oidc", "pytest tests/system/teams/test_oidc.py", tools="glewlwyd"),
+        Suite("full-store", "pytest tests/system/teams/test_full_store.py -n 2"),
         Suite("files", files, f"{files} --long", tools="seaweedfs"),
         Suite("databases", "pytest tests/system/test_databases.py", tools="databases"),
         Suite("upgrade", "pytest tests/system/test_upgrade.py", tools="postgresql", needs=("tests/build-previous-release",)),
