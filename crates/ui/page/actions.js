@@ -2,13 +2,13 @@
 
 import { makeScale } from "./axis.js";
 import { DEFAULT_RANGE, SECOND } from "./constants.js";
-import { $, facts, html, patch } from "./elements.js";
+import { $, facts, html, patch, present } from "./elements.js";
 import { parseTime, sentence, shortToken } from "./formats.js";
 import { fullToken, slotOf } from "./panel.js";
-import { call, now } from "./requests.js";
+import { call, forgetAnswers, now } from "./requests.js";
 import { selectedRow } from "./resources.js";
-import { change, refresh, refreshHistory } from "./updates.js";
-import { linkTo, matchesSearch, timeWindow, view } from "./view.js";
+import { change, refresh, refreshHistory, render } from "./updates.js";
+import { linkTo, matchesSearch, searchedName, timeWindow, view } from "./view.js";
 
 let toastTimer;
 function toast(content, duration = 3 * SECOND) {
@@ -51,7 +51,12 @@ function askToEnd({ action, title, effect, result }) {
       return html(
         "label.line",
         html("input", { type, name: "token", value: token, required: "" }),
-        facts({ Holder: html("b", leases.map((lease) => lease.holder).join(", ")), Token: fullToken(token), Slot: slotOf(leases[0]) }),
+        facts({
+          Holder: html("b", leases.map((lease) => lease.holder).join(", ")),
+          Principal: [...new Set(present(leases.map((lease) => lease.principal)))].join(", "),
+          Token: fullToken(token),
+          Slot: slotOf(leases[0]),
+        }),
       );
     }),
   );
@@ -82,11 +87,11 @@ const askForce = () =>
       "tokens refuses the holder’s late writes. Unless the holder is dead, revoke the lease instead.",
   });
 
-/** The link pins the time, so that it shows the same leases later. */
+/** The link pins the time and the prefix, so that it shows the same leases later and to other viewers. */
 async function copyLink() {
   const { from, range } = timeWindow();
   const middle = Math.ceil((from + range / 2) / SECOND) * SECOND;
-  const link = linkTo({ ...view, range, at: view.at ?? middle });
+  const link = linkTo({ ...view, prefix: view.prefix || searchedName(), range, at: view.at ?? middle });
   try {
     await navigator.clipboard.writeText(link);
     toast("Link copied.");
@@ -98,6 +103,8 @@ async function copyLink() {
 function setBearer(bearer) {
   if (bearer) sessionStorage.setItem("bearer", bearer);
   else sessionStorage.removeItem("bearer");
+  forgetAnswers();
+  render();
   refresh();
 }
 

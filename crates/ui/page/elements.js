@@ -59,5 +59,8 @@ export const facts = (pairs) =>
     "dl.facts",
     Object.entries(pairs).map(([title, value]) => value && [html("dt", title), html("dd", value)]),
   );
+/** Elides the middle of a long name, because names often differ only at their end. */
+export const elidedName = (/** @type {string} */ name) =>
+  html("code.elided", { title: name }, html("span.clip", [...name].slice(0, -10).join("")), html("span", [...name].slice(-10).join("")));
 /** Marks the text between backticks as code. A quoted name in a command may contain backticks. */
 export const withCode = (content) => content.split(/`((?:'[^']*'|\\.|[^`'\\])*)`/).map((part, index) => (index % 2 ? html("code", part) : part));

@@ -101,8 +101,11 @@ export function renderHealth() {
   patch(
     $("#viewer"),
     health?.principal &&
-      health.principal !== "anonymous" &&
-      html("span", html("span.zone", "Signed in as "), html("code", health.principal), html("span.zone", " · ")),
+      health.principal !== "anonymous" && [
+        html("span.zone", "Signed in as"),
+        html("code.clip", { title: health.principal }, health.principal),
+        html("span.zone", "·"),
+      ],
     html("span.zone", "times in UTC"),
     maySignIn() && (sessionStorage.getItem("bearer") ? button("", "signOut", {}, "Sign out") : button("", "signIn", {}, "Sign in")),
   );

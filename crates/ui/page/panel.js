@@ -1,6 +1,6 @@
 // The side panel.
 
-import { EVENTS_MAX, ROWS_MAX, SLOT_LANES_MAX } from "./constants.js";
+import { EVENTS_MAX, LOST_LEASES_MAX, ROWS_MAX, SLOT_LANES_MAX } from "./constants.js";
 import { button, facts, html, present, svg } from "./elements.js";
 import {
   clamp,
@@ -19,14 +19,16 @@ import {
   slotRanges,
   span,
 } from "./formats.js";
-import { now, problems } from "./requests.js";
-import { heldAt, isLate, isLost, isOutdated, lacksLeases, urgency } from "./resources.js";
+import { answers, now, problems } from "./requests.js";
+import { heldAt, isLate, isLost, isOutdated, lacksLeases, lacksLostLeases, urgency } from "./resources.js";
 import { widenButton } from "./timeline.js";
 import { view } from "./view.js";
 
 const section = (title, ...content) => html("section", { "data-key": title }, html("h3", title), content);
 export const fullToken = (token) => html("code.token", html("span.dim", token.slice(0, -3)), html("b", token.slice(-3)));
 export const slotOf = (claim) => (claim.slot === null ? "" : `#${claim.slot}`);
+/** A claim has a principal only if the viewer may see it. */
+const principalLine = ({ principal }) => principal && html("p.principal.dim", "Principal ", html("code", principal));
 const claimLine = (claim, name, remark, position) =>
   html(
     "div.line",
@@ -52,7 +54,7 @@ function holderBlock(lease) {
             isLate(lease) && html("b.warning", ` · no renewal since ${moment(lease.renewed_ms)}`),
           ),
         ],
-    facts({ Token: fullToken(lease.token), Slot: slotOf(lease), Note: lease.note }),
+    facts({ Principal: lease.principal && html("code", lease.principal), Token: fullToken(lease.token), Slot: slotOf(lease), Note: lease.note }),
   );
 }
 
@@ -73,7 +75,7 @@ const sharesSection = ({ shares, slotMap: { holders } }) =>
 /** The events of a resource. `order` sorts the events of one instant: an end precedes a grant. */
 function eventsOf(row) {
   const events = row.leases.flatMap((lease) => {
-    const { holder, token, state } = lease;
+    const { holder, principal, token, state } = lease;
     const title = {
       released: `${holder} released its lease`,
       abandoned: `${holder} abandoned its lease`,
@@ -89,6 +91,7 @@ function eventsOf(row) {
         token,
         tone: colorOf(holder),
         title: `Granted to ${holder}`,
+        principal,
         detail: present([`Token ${shortToken(token)}`, slotOf(lease) && `slot ${slotOf(lease)}`, lease.kind === "shared" && "shared"]).join(", "),
       },
       title && {
@@ -98,6 +101,8 @@ function eventsOf(row) {
         tone: isLost(lease) ? "warning" : "neutral",
         title,
         detail: present([lease.explanation, delay]).join(" "),
+        // The overview lists a lost lease without its grant.
+        principal: isLost(lease) && principal,
         isIncident: isLost(lease),
       },
     ]);
@@ -130,7 +135,7 @@ function eventList(events, showsResource) {
     .slice(0, EVENTS_MAX)
     .sort(newestFirst);
   return [
-    shown.map(({ time, tone, token, title, detail, resource }) =>
+    shown.map(({ time, tone, token, title, detail, principal, resource }) =>
       html(
         `div.event.${tone}`,
         { "data-key": `${token} ${title}` },
@@ -142,7 +147,7 @@ function eventList(events, showsResource) {
           clock(time),
         ),
         html("i.dot"),
-        html("div", showsResource && html("code", resource), html("b", title), detail && html("p", detail)),
+        html("div", showsResource && html("code", resource), html("b", title), detail && html("p", detail), principalLine({ principal })),
       ),
     ),
     events.length > shown.length && html("p.dim", `${count(events.length - shown.length, "more event")}. Choose a shorter range.`),
@@ -153,11 +158,9 @@ export function resourcePanel(row) {
   const then = heldAt(row, view.at);
   const more = (total, shown) => total > shown.length && html("p.dim", `and ${number(total - shown.length)} more`);
   const events = eventsOf(row);
-  const obstacle = !row.held.length
-    ? "No client holds this resource."
-    : !row.mayForce
-      ? "You need the “force” permission."
-      : isOutdated() && "This needs a leader.";
+  // The list omits most resources, so only the details prove that a resource is free.
+  const noHolder = answers.detail ? "No client holds this resource." : "The holder is not loaded.";
+  const obstacle = !row.held.length ? noHolder : !row.mayForce ? "You need the “force” permission." : isOutdated() && "This needs a leader.";
   const ifBlocked = obstacle ? { disabled: "", title: obstacle } : {};
   return [
     html(
@@ -179,7 +182,7 @@ export function resourcePanel(row) {
       view.at &&
         section(
           `Held at ${moment(view.at)}`,
-          then.map((lease) => claimLine(lease, "b", `${slotOf(lease)} token ${shortToken(lease.token)}`)),
+          then.map((lease) => [claimLine(lease, "b", `${slotOf(lease)} token ${shortToken(lease.token)}`), principalLine(lease)]),
           lacksLeases(row)
             ? html("p.dim", "Some leases that are still held are not loaded.")
             : !then.length && html("p.dim", "The history has no lease at this time."),
@@ -197,14 +200,15 @@ export function resourcePanel(row) {
             `${slotOf(claim) || "the resource"} closed for another ${span(claim.end_ms - now())}.`,
           ),
         ),
-        !row.holders && !row.delays.length && html("p.dim", "No client holds this resource."),
+        !row.holders && !row.delays.length && html("p.dim", noHolder),
       ),
       row.queueLength &&
         section(
           "Waiting",
-          row.waiting.map((claim, index) =>
+          row.waiting.map((claim, index) => [
             claimLine(claim, "span", `${claim.explanation ? "disconnected, " : ""}for ${span(now() - claim.since_ms)}`, `${index + 1}`),
-          ),
+            principalLine(claim),
+          ]),
           more(row.queueLength, row.waiting),
         ),
       section("History", eventList(events), !events.length && html("p.dim", "Nothing happened in this range."), widenButton()),
@@ -226,6 +230,7 @@ export function overviewPanel(rows) {
         "Lost leases and refused writes",
         eventList(incidents, true),
         !incidents.length && html("p.dim", "There are none in this range."),
+        lacksLostLeases() && html("p.dim", `Only the newest ${number(LOST_LEASES_MAX)} lost leases are loaded.`),
         widenButton(),
       ),
       html(

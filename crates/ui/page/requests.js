@@ -41,13 +41,21 @@ export async function call(path, body) {
   return answer;
 }
 
-/** Stores a response or an error, unless the viewer has asked for something else meanwhile. */
-export async function load(kind, path, isWanted = () => true) {
-  const [answer, problem] = await call(path).then(
-    (found) => [found, null],
-    (error) => [null, error],
+/** Drops all responses, because they were for another viewer. */
+export function forgetAnswers() {
+  for (const kind of Object.keys(answers)) answers[kind] = problems[kind] = null;
+}
+
+/** Stores a response or an error with its `query`, unless the viewer has changed or has asked for something else meanwhile. */
+export async function load(kind, path, query = {}, isWanted = () => true) {
+  const bearer = sessionStorage.getItem("bearer");
+  const [answer, problem] = await call(`${path}?${new URLSearchParams(query)}`).then(
+    (found) => [{ ...found, query }, null],
+    (error) => [null, { ...error, query }],
   );
-  if (!isWanted()) return;
+  if (!isWanted() || bearer !== sessionStorage.getItem("bearer")) return;
+  // If no server responds, the viewer's permissions are unknown rather than gone.
+  if (kind === "health" && answer && !answer.principal) answer.inspectable = answers.health?.inspectable ?? [];
   problems[kind] = problem;
   // Keep the last response during an outage, because it may explain the outage.
   if (answer || REFUSALS.includes(problem.reason)) answers[kind] = answer;

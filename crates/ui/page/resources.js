@@ -1,5 +1,6 @@
 // Turns a response into one row for each resource.
 
+import { LOST_LEASES_MAX } from "./constants.js";
 import { present } from "./elements.js";
 import { clock, colorOf, count, number, span, splitName } from "./formats.js";
 import { answers, now, problems } from "./requests.js";
@@ -31,6 +32,8 @@ const emptyRow = (name) => ({
 });
 /** Whether the response omits leases. With many holders, it has only the oldest leases. */
 export const lacksLeases = (row) => row.holders > row.held.length;
+/** Whether the list omits older lost leases. */
+export const lacksLostLeases = () => answers.list?.more_leases && answers.list.claims.filter(isLost).length >= LOST_LEASES_MAX;
 export const shareOf = (row, slot) => row.shares.find(({ runs }) => runs.some(({ first, last }) => first <= slot && slot <= last));
 export const searchedSlot = (row) => (splitName(view.prefix).resource === row.name ? splitName(view.prefix).slot : null);
 
@@ -95,8 +98,9 @@ export function rowsOf(answer) {
   for (const row of rows.values()) {
     row.leases.sort((a, b) => a.since_ms - b.since_ms);
     row.answer = answer;
-    // A truncated response has live claims only for the first resources by name.
-    row.lacksClaims = answer.more_resources && row.name > answer.resources.at(-1).resource;
+    // A response has live claims only for the first resources by name, or only for those with a queue.
+    const mayBeOmitted = answer.query.queued || (answer.more_resources && row.name > answer.resources.at(-1).resource);
+    row.lacksClaims = mayBeOmitted && !row.holders && !row.queueLength;
   }
   return rows;
 }

@@ -3,12 +3,14 @@
 import { drawAxis, drawLeaders, gapsOf, makeScale } from "./axis.js";
 import { RANGES, ROWS_MAX, SLOT_LANES_MAX } from "./constants.js";
 import { drawResource, drawShares } from "./drawing.js";
-import { $, button, html, patch, present, withCode } from "./elements.js";
+import { $, button, elidedName, html, patch, present, withCode } from "./elements.js";
 import { count, moment, number, sentence, span } from "./formats.js";
 import { acceptsToken } from "./health.js";
 import { answers, problems } from "./requests.js";
-import { summaryOf, urgency } from "./resources.js";
-import { FILTERS, timeWindow, view } from "./view.js";
+import { lacksLostLeases, summaryOf, urgency } from "./resources.js";
+import { ownScopes } from "./scopes.js";
+import { scanRemark, totalOf } from "./totals.js";
+import { FILTERS, isCurrent, searchedName, timeWindow, view } from "./view.js";
 
 const message = (title, ...parts) =>
   html(
@@ -40,7 +42,9 @@ function problemMessage({ reason, message: cause }) {
       return message(
         "You need the “inspect” permission",
         `You may not see all resources${view.prefix && ` that begin with “${view.prefix}”`}.`,
-        "Type a narrower prefix that your rule covers. Or ask an operator for a rule in the access file.",
+        ownScopes().length
+          ? "Choose one of your prefixes or names above. Or ask an operator for a rule in the access file."
+          : "Ask an operator for a rule in the access file.",
         signIn,
       );
     case "UNREACHABLE":
@@ -67,22 +71,38 @@ export function widenButton() {
   return longer && button("widen", "range", { "data-value": longer }, `Show ${span(longer)}`);
 }
 
-/** The content below the rows: why there are none, or that some are left out. */
-function stateMessage(shown, found) {
-  const { list } = answers;
-  if (!list) return problems.list ? problemMessage(problems.list) : message("Loading…");
-  if (found > shown || list.more_resources) {
-    const total = answers.health?.claims;
-    return html(
-      "p.more",
-      total > ROWS_MAX && `The cluster has ${count(total, "claim")}. `,
-      `The page shows at most ${ROWS_MAX} resources. Type a prefix to narrow the list.`,
-    );
+/** What to show until the list for the current search has arrived. */
+function pendingMessage() {
+  // The health response may still name a prefix that the viewer may inspect.
+  const awaitsScopes = problems.list?.reason === "NOT_ALLOWED" && !answers.health && !problems.health;
+  return isCurrent(problems.list) && !awaitsScopes ? problemMessage(problems.list) : message("Loading…");
+}
+
+/** Says which resources the list leaves out, if any. The filters "lost" and "refused" do not depend on the live resources. */
+function omissionRemark(/** @type {number} */ shown, /** @type {number} */ found) {
+  const { more_leases, more_resources, is_scan_truncated } = answers.list;
+  const total = (value, isPartial) => `${number(value)}${isPartial ? "+" : ""}`;
+  if (more_resources && view.filter === "all") {
+    return `The list shows ${count(shown, "resource")}, but ${total(totalOf("resources"), is_scan_truncated)} have claims.`;
   }
+  if (more_resources && view.filter === "queue") {
+    return `The list shows ${shown} of ${total(totalOf("queued_resources"), is_scan_truncated)} resources with a queue.`;
+  }
+  if (found > shown)
+    return `The list shows ${shown} of ${total(found, view.filter === "lost" ? lacksLostLeases() : view.filter === "all" && more_leases)} resources.`;
+  return view.filter === "queue" && scanRemark();
+}
+
+/** The content below the rows: why there are none, or that some are left out. */
+function stateMessage(/** @type {number} */ shown, /** @type {number} */ found) {
+  if (!isCurrent(answers.list)) return shown ? html("p.more", problems.list ? "This list is from an earlier search." : "Loading…") : pendingMessage();
+  const remark = omissionRemark(shown, found);
+  if (remark) return html("p.more", remark, " Choose or type a prefix to see the others.");
   if (shown) return null;
   if (view.filter !== "all" || view.prefix || view.at) {
     return message("No resource matches", "Try a shorter prefix, another filter or range.", widenButton());
   }
+  if (searchedName()) return message("No leases", `No client holds a lease in “${searchedName()}”, and none has ended in this range.`, widenButton());
   return message(
     "No leases",
     "No client holds a lease, and none has ended in this range. Try this:",
@@ -123,15 +143,23 @@ function notices(scale) {
   ];
 }
 
+/** How many resources under the search pass a filter. A "+" marks a lower bound. */
+function filterCount(/** @type {string} */ name, rows) {
+  const loaded = rows.filter(FILTERS[name].accepts).length;
+  const found = name === "queue" && answers.list?.totals.length ? totalOf("queued_resources") : loaded;
+  const isPartial = name === "queue" ? answers.list?.is_scan_truncated : name === "lost" && lacksLostLeases();
+  return (found || isPartial) && `${number(found)}${isPartial ? "+" : ""}`;
+}
+
 export function renderToolbar(rows) {
   const { range } = timeWindow();
   const choice = (action, value, isPressed, ...content) =>
     button("", action, { "data-key": value, "data-value": value, "aria-pressed": isPressed }, content);
   patch(
     $("#filters"),
-    Object.entries(FILTERS).map(([name, { title, tone, accepts }]) => {
-      const found = tone && rows.filter(accepts).length;
-      return choice("filter", name, view.filter === name, title, found && html(`b.${tone}`, number(found)));
+    Object.entries(FILTERS).map(([name, { title, tone }]) => {
+      const found = tone && filterCount(name, rows);
+      return choice("filter", name, view.filter === name, title, found && html(`b.${tone}`, found));
     }),
   );
   patch(
@@ -142,10 +170,6 @@ export function renderToolbar(rows) {
   const isLive = !view.at && !problems.list;
   patch($("#live"), button(`line.${isLive ? "ok" : "neutral"}`, "live", {}, html("i.dot"), view.at ? "Back to now" : "Live"));
 }
-
-/** Elides the middle of a long name, because names often differ only at their end. */
-const nameOf = ({ name }) =>
-  html("code", { title: name }, html("span.clip", [...name].slice(0, -10).join("")), html("span", [...name].slice(-10).join("")));
 
 export function renderTimeline(rows) {
   const { list } = answers;
@@ -174,7 +198,7 @@ export function renderTimeline(rows) {
             "aria-label": `${row.name}: ${summaryOf(row)}`,
             tabindex: (stop ? row.name === stop : index === 0) ? 0 : -1,
           },
-          html("div.label", nameOf(row), html("div.dim.clip", summaryOf(row))),
+          html("div.label", elidedName(row.name), html("div.dim.clip", summaryOf(row))),
           html(
             "div.drawings",
             !view.at && row.slotMap?.slots > SLOT_LANES_MAX && drawShares(row, scale),

@@ -2,13 +2,14 @@
 
 import { DEFAULT_RANGE, SECOND } from "./constants.js";
 import { $, patch, present } from "./elements.js";
-import { splitName } from "./formats.js";
 import { renderHealth } from "./health.js";
+import { renderScopes } from "./navigation.js";
 import { overviewPanel, resourcePanel } from "./panel.js";
 import { answers, clockOffset, load, problems } from "./requests.js";
 import { foldWorkers, rowsOf, selectedRow } from "./resources.js";
 import { renderTimeline, renderToolbar } from "./timeline.js";
-import { linkTo, matchesSearch, timeWindow, view } from "./view.js";
+import { renderTotals } from "./totals.js";
+import { isCurrent, linkTo, listQuery, matchesSearch, timeWindow, view } from "./view.js";
 
 /** Whether to select the only resource automatically. False after the first selection. */
 let maySelect = true;
@@ -48,18 +49,31 @@ function poll(task) {
   };
 }
 
+/**
+ * Waits for the first health response, because it names the prefixes that the viewer may inspect. A
+ * request for more would be refused, and logged by each server. An unresponsive server can delay
+ * that response, so this waits for about a second at most.
+ */
+async function waitForScopes() {
+  for (let turn = 0; turn < 50 && !answers.health && !problems.health; turn += 1) await new Promise((resolve) => setTimeout(resolve, 20));
+}
+
 // Health is polled separately, because an unresponsive server can delay it.
-export const refreshHealth = poll(() => load("health", "health"));
+export const refreshHealth = poll(async () => {
+  const query = listQuery();
+  await load("health", "health");
+  // The response has the viewer's permissions, which can change what the search stands for.
+  if (!isCurrent({ query })) refreshHistory();
+});
 export const refreshHistory = poll(async () => {
-  const { prefix, resource, at, range } = view;
+  await waitForScopes();
+  const { resource, at, range } = view;
   const { to } = timeWindow(Date.now() + (clockOffset ?? 0));
   const from = Math.max(0, Math.floor(to - (range ?? DEFAULT_RANGE) - SECOND));
   const times = clockOffset === null ? {} : { from, ...(at && { to: Math.ceil(to) }) };
-  const path = (names) => `history?${new URLSearchParams({ ...names, ...times })}`;
-  const search = splitName(prefix);
-  const scope = search.slot === null ? { prefix } : { resource: search.resource };
-  await load("list", path(scope), () => prefix === view.prefix);
-  if (resource) await load("detail", path({ resource }), () => resource === view.resource);
+  const query = { ...listQuery(), ...times };
+  await load("list", "history", query, () => isCurrent({ query }));
+  if (resource) await load("detail", "history", { resource, ...times }, () => resource === view.resource);
 });
 
 export function refresh() {
@@ -75,12 +89,15 @@ export function render() {
     byName.set(selected.name, selected);
   }
   const rows = [...byName.values()];
+  const isOnly = rows.length === 1 && !view.prefix && view.filter !== "queue" && isCurrent(answers.list);
   // In a narrow window the panel would cover the timeline.
-  const selectsItself = maySelect && rows.length === 1 && !view.prefix && innerWidth > 1000;
+  const selectsItself = maySelect && isOnly && innerWidth > 1000;
   if (selectsItself) return change({ resource: rows[0].name });
   document.title = present([view.resource, "Leasehold"]).join(" · ");
   renderHealth();
   renderToolbar(rows);
+  renderScopes();
+  renderTotals();
   const isOpen = Boolean(selected && (answers.list || answers.detail));
   $("#panel").hidden = !isOpen && !answers.list;
   $("#panel").classList.toggle("open", isOpen);

@@ -1,12 +1,13 @@
 // The viewer's choices, and the link and the time window that follow from them.
 
 import { DEFAULT_RANGE, SECOND } from "./constants.js";
-import { clamp, iso, splitName } from "./formats.js";
+import { clamp, iso } from "./formats.js";
 import { answers, now } from "./requests.js";
+import { scopeOf } from "./scopes.js";
 
 export const FILTERS = {
   all: { title: "All", accepts: () => true },
-  queue: { title: "With a queue", accepts: (row) => row.queueLength > 0 },
+  queue: { title: "With a queue", tone: "neutral", accepts: (row) => row.queueLength > 0 },
   lost: { title: "Lost", tone: "warning", accepts: (row) => row.lost.length > 0 },
   refused: { title: "Refused", tone: "failure", accepts: (row) => row.refusals.length > 0 },
 };
@@ -17,8 +18,26 @@ export const FILTERS = {
  */
 export const view = { prefix: "", resource: "", filter: "all", at: null, range: null };
 
+/** The request for the list, without its times. The node applies the queue filter, because only the node sees all resources. */
+export const listQuery = () => ({ ...scopeOf(view.prefix), ...(view.filter === "queue" && { queued: 1 }) });
+
+/** Whether a response or an error belongs to the current search and filter. */
+export const isCurrent = (/** @type {{ query: object } | null} */ outcome) => {
+  const wanted = listQuery();
+  return Boolean(outcome) && ["prefix", "resource", "queued"].every((field) => outcome?.query[field] === wanted[field]);
+};
+
+/** The prefix or the exact name that the search stands for. */
+export function searchedName() {
+  const { prefix, resource } = scopeOf(view.prefix);
+  return prefix ?? resource ?? "";
+}
+
 /** A search for the name of a slot finds its resource. */
-export const matchesSearch = (name) => name.startsWith(view.prefix) || name === splitName(view.prefix).resource;
+export function matchesSearch(/** @type {string} */ name) {
+  const { prefix, resource } = scopeOf(view.prefix);
+  return prefix === undefined ? name === resource : name.startsWith(prefix);
+}
 
 /** The link to a view. It never has the key or the bearer token. */
 export function linkTo({ prefix, resource, filter, at, range }) {
