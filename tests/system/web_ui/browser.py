@@ -118,6 +118,14 @@ class Browser:
         strokes = [{"type": kind, "value": key} for key in "".join(keys) for kind in ("keyDown", "keyUp")]
         self.command("/actions", actions=[{"type": "key", "id": "keyboard", "actions": strokes}])
 
+    def follow(self, selector, title):
+        """Clicks the link with this text with the mouse. It fails if another element covers the link."""
+        script = "return [...document.querySelectorAll(arguments[0] + ' a')].find(link => link.textContent === arguments[1])"
+        link = self.wait(lambda: self.run(script, selector, title), f"the link {title!r} in {selector}")
+        self.run("arguments[0].scrollIntoView({ block: 'center' })", link)
+        (element,) = link.values()
+        self.command(f"/element/{element}/click")
+
     def focused(self):
         return self.run("return document.activeElement.innerText")
 

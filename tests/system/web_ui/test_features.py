@@ -232,11 +232,11 @@ def test_the_mobile_layout_needs_no_horizontal_scrolling(browser, cluster, ui):
     assert not browser.run("return [...document.querySelectorAll('html, #panel > div')].some(node => node.scrollWidth > node.clientWidth)")
 
 
-def test_a_missing_permission_is_reported_and_a_narrower_prefix_works(browser, cluster):
+def test_a_missing_permission_is_reported_and_the_own_prefix_works(browser, cluster):
     cluster.acquire("billing/invoices", "worker")
-    browser.open(cluster.start_ui("--bearer-file", cluster.directory / "tenant").url)
+    browser.open(cluster.start_ui("--bearer-file", cluster.directory / "tenant").url + "&prefix=shop/")
     browser.wait_for_text("#state", "You need the “inspect” permission")
-    assert "narrower prefix" in browser.text("#state")
+    assert "one of your prefixes" in browser.text("#state")
     browser.press("/", "billing/")
     browser.wait_for_resources("billing/invoices")
     browser.press(ENTER)
@@ -284,7 +284,7 @@ def test_the_web_ui_lists_100_of_100000_leases_and_can_search_all_of_them(direct
     load = cluster.spawn("bench", "bench", "hold", "--resources", 100_000, "--clients", 1000, "--ttl", "1h", "--duration", "1h")
     wait_for(lambda: any(node["claims"] > 100_000 for node in cluster.status().values()), "all leases", load, pause=1)
     browser.open(f"{ui.url}&range=3600")
-    browser.wait_for_match("#state", "The cluster has 100,002 claims.*at most 100 resources")
+    browser.wait_for_match("#state", "shows 100 resources, but 100,002 have claims")
     assert len(browser.resources()) == 100
     assert "zebra" not in browser.resources()
     assert "select it to see its holder" in browser.text("#rows [data-key=yak]"), "yak is not free"

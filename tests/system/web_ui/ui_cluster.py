@@ -6,7 +6,7 @@ import json
 import os
 import re
 import ssl
-from contextlib import closing
+from contextlib import ExitStack, closing, contextmanager
 from http.client import HTTPSConnection
 from urllib.parse import urlsplit
 
@@ -14,6 +14,7 @@ from testkit import LEASEHOLD, TIMEOUT, Client, Cluster, Daemon, Process, run, w
 
 # A JavaScript number would round the tokens above this one.
 TOKEN_FLOOR = 2**60
+BATCH_ITEMS = 1000
 OPERATOR, TENANT, STORE = "secret-of-the-operator", "secret-of-the-tenant", "secret-of-the-store"
 # With the default timing, a busy machine would cause elections in the middle of a test.
 TIMING = '[timing]\nheartbeat = "200ms"\nelection_min = "1s"\nelection_max = "1500ms"\n'
@@ -47,17 +48,21 @@ sha256 = "{hashlib.sha256(TENANT.encode()).hexdigest()}"
 """
 
 
+def acquire_request(resource, holder):
+    return {"resource": resource, "holder": holder, "ttl": "3600s", "requestId": base64.b64encode(os.urandom(16)).decode()}
+
+
 class SecureCluster(Cluster):
     """Three nodes and a store with TLS and an access file. Commands run as `bearer:oncall`."""
 
-    def __init__(self, directory, token_floor=TOKEN_FLOOR):
-        (directory / "access.toml").write_text(ACCESS)
+    def __init__(self, directory, token_floor=TOKEN_FLOOR, access=ACCESS):
+        (directory / "access.toml").write_text(access)
         (directory / "operator").write_text(OPERATOR)
         (directory / "tenant").write_text(TENANT)
         (directory / "store").write_text(STORE)
         # A client sends a bearer token only over TLS.
         run(LEASEHOLD, "certs", directory, "--host", "127.0.0.1")
-        self.directory = directory
+        self.directory, self.tls = directory, ssl.create_default_context(cafile=directory / "ca.pem")
         guarded = f'access = "{directory}/access.toml"\n[tls]\ncertificate = "{directory}/server.pem"\nkey = "{directory}/server.key"\n'
         self.settings = guarded + TIMING
         self.nodes = [self.new_node(f"node-{number}").start(LEASEHOLD) for number in (1, 2, 3)]
@@ -78,7 +83,6 @@ class SecureCluster(Cluster):
 
     def acquire_slots(self, resource, slots, holders):
         """Acquires one slot for each holder over one connection, which is cheaper than the CLI. Returns the tokens."""
-        context = ssl.create_default_context(cafile=self.directory / "ca.pem")
         headers = {"Authorization": f"Bearer {OPERATOR}", "Content-Type": "application/json"}
 
         def send(request):
@@ -96,8 +100,39 @@ class SecureCluster(Cluster):
             }
             return wait_for(lambda: send(request), "a slot")["token"]
 
-        with closing(HTTPSConnection(self.leader().address, context=context, timeout=TIMEOUT)) as connection:
+        with closing(HTTPSConnection(self.leader().address, context=self.tls, timeout=TIMEOUT)) as connection:
             return list(map(acquire, holders))
+
+    def send_call(self, address, method, request):
+        """Sends a call of the lease service as JSON. Returns the connection, which has the response."""
+        connection = HTTPSConnection(address, context=self.tls, timeout=TIMEOUT)
+        headers = {"Authorization": f"Bearer {OPERATOR}", "Content-Type": "application/json"}
+        connection.request("POST", f"/leasehold.lease.v1.LeaseService/{method}", json.dumps(request), headers)
+        return connection
+
+    def acquire_many(self, resources):
+        """Acquires the resources with a few Batch calls."""
+        requests = [acquire_request(resource, "worker") for resource in resources]
+
+        def send_batch():
+            """Keeps the failed requests for a retry. Returns whether all are done."""
+            batch = requests[:BATCH_ITEMS]
+            with closing(self.send_call(self.leader().address, "Batch", {"acquires": batch})) as connection:
+                results = json.load(connection.getresponse()).get("acquires")
+            if results:
+                requests[:BATCH_ITEMS] = [request for request, result in zip(batch, results, strict=True) if "failed" in result]
+            return not requests
+
+        wait_for(send_batch, "all leases", *self.processes)
+
+    @contextmanager
+    def waiting_for(self, resources):
+        """Queues one claim for each resource. The calls stay open, because the node then keeps the claims alive."""
+        address = self.leader().address
+        with ExitStack() as stack:
+            for resource in resources:
+                stack.enter_context(closing(self.send_call(address, "Acquire", acquire_request(resource, "next") | {"wait": "3600s"})))
+            yield
 
     def is_held(self, resource, token):
         return token in self.attempt("get", resource).stdout
