@@ -27,7 +27,7 @@ pub use issuer::{Issuer, KeySource};
 pub use jwks::{BadKeySet, Key, KeySet};
 pub use jwt::{BadJwt, Jwt, VerifiedJwt};
 pub use permission::{Permission, Scope};
-pub use principal::{BadCertificate, Pattern, Principal, team_of};
+pub use principal::{BadCertificate, Pattern, Principal};
 pub use proof::{Grant, ProofKey};
 pub use quota::Quota;
 pub use rules::{BadRules, BearerHash, Rule, Rules, check_typed_prefix};

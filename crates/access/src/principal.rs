@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use leasehold_types::{BadField, Caller, PrincipalName};
+use leasehold_types::{BadField, Caller, PrincipalName, team_of};
 use ring::digest::{SHA256, digest};
 use rustls_pki_types::CertificateDer;
 use webpki::EndEntityCert;
@@ -114,14 +114,6 @@ fn caller_of(name: &str) -> Caller {
     Caller::principal(u64::from_be_bytes(*first))
 }
 
-/// For a service account of Kubernetes: its name up to and including the namespace. All accounts of
-/// a namespace share their limits, because its team can create any number of them.
-pub fn team_of(principal: &str) -> Option<&str> {
-    let (_issuer, subject) = principal.strip_prefix("jwt:")?.split_once(':')?;
-    let (_namespace, account) = subject.strip_prefix("system:serviceaccount:")?.split_once(':')?;
-    principal.strip_suffix(account)
-}
-
 impl fmt::Display for Principal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.as_str())
@@ -188,7 +180,7 @@ impl Pattern {
     /// The name of the issuer whose tokens the pattern is for.
     pub(crate) fn issuer(&self) -> Option<&str> {
         let rest = ["jwt:", GROUP].iter().find_map(|it| self.as_str().strip_prefix(it))?;
-        rest.split(':').next().filter(|_| rest != "*")
+        (rest != "*").then(|| rest.split_once(':').unwrap_or_default().0)
     }
 
     /// One item for each match: the value of `{namespace}`, or "" without that placeholder.

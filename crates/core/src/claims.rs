@@ -17,7 +17,7 @@ use leasehold_types::{
 };
 
 use crate::claim::{Claim, Phase};
-use crate::index::{ClaimSlab, Handle, Index, Map, Names};
+use crate::index::{ClaimSlab, Handle, Index, Map, Names, TeamCounts};
 use crate::resource::Resource;
 
 #[derive(Clone, Debug, Default)]
@@ -36,6 +36,7 @@ pub(crate) struct Claims {
     /// million readers.
     pub(crate) revoked: BTreeSet<FencingToken>,
     pub(crate) by_caller: HashMap<Caller, CallerUsage>,
+    pub(crate) by_team: TeamCounts,
     /// The sum of [`Claim::bytes`].
     pub(crate) bytes: u64,
 }
@@ -202,6 +203,7 @@ impl Claims {
             (self.by_caller.entry(claim.caller).or_insert_with(new), claim.bytes());
         usage.claims += 1;
         usage.bytes += bytes;
+        self.by_team.replace(&usage.principal, (0, 0), (1, bytes));
         self.bytes += bytes;
         let (request, age, token, due) = (claim.request, claim.age, claim.token(), claim.due());
         let handle = self.slab.insert(claim);
@@ -233,6 +235,7 @@ impl Claims {
         if let Entry::Occupied(mut usage) = self.by_caller.entry(claim.caller) {
             usage.get_mut().claims -= 1;
             usage.get_mut().bytes -= bytes;
+            self.by_team.replace(&usage.get().principal, (1, bytes), (0, 0));
             if usage.get().claims == 0 {
                 usage.remove();
             }
@@ -289,6 +292,7 @@ impl Claims {
         let claim = self.slab.get(handle);
         let usage = self.by_caller.get_mut(&claim.caller).expect("every owner has a usage entry");
         usage.bytes = usage.bytes - before + claim.bytes();
+        self.by_team.replace(&usage.principal, (1, before), (1, claim.bytes()));
         self.bytes = self.bytes - before + claim.bytes();
     }
 

@@ -1,13 +1,11 @@
 //! The command handlers, one function per command.
 
-use alloc::collections::BTreeMap;
-use alloc::string::String;
 use alloc::vec::Vec;
 
 use leasehold_types::{
     Acquire, Caller, ClaimAnswer, ClaimState, ConnectionTag, EndReason, Event, EventKind,
-    FencingToken, HeldBy, LeaseKind, LimitReached, Note, Refusal, Renew, RequestId, ResourceName,
-    Revision, WaitLimit, rule_covers, share_of,
+    FencingToken, HeldBy, LeaseKind, LimitReached, Note, PrincipalName, Refusal, Renew, RequestId,
+    ResourceName, Revision, WaitLimit, rule_covers, share_of, team_of,
 };
 
 use crate::claim::{Claim, Extra, Phase, variable_bytes};
@@ -16,6 +14,7 @@ use crate::command::{Answer, Author, Renewals};
 use crate::index::Handle;
 use crate::resource::Resource;
 use crate::state::{LeaseState, Work};
+use crate::version::DataVersion;
 
 /// The maximum number of leases, and of lock-delays, that one forced release ends. Ending a million
 /// in one entry would stall the leader. It also limits the events of a revocation.
@@ -219,9 +218,14 @@ impl LeaseState {
     }
 
     fn check_claims_max(&self, acquire: &Acquire, waits: bool) -> Result<(), Refusal> {
-        let Acquire { resource, holder, terms, caller, .. } = acquire;
-        let (own, own_bytes) = self.claims.quota_usage(*caller);
-        self.check_claims(own).map_err(|reached| Refusal::TooManyClaims { reached })?;
+        let limit = Limit {
+            all: ("claims_max", self.settings.claims_max),
+            own: ("claims_per_client_max", self.settings.claims_per_client_max),
+            unit: "claims",
+        };
+        let Acquire { resource, holder, terms, caller, principal, .. } = acquire;
+        let (all, (own, own_bytes)) = (self.claims.len() as u64, self.usage_of(*caller, principal));
+        limit.check(all, own).map_err(|reached| Refusal::TooManyClaims { reached })?;
         let added = variable_bytes(resource, holder, (!terms.is_default()).then_some(terms), waits);
         self.check_bytes(own_bytes, added).map_err(|reached| match terms.note.is_empty() {
             true => Refusal::TooManyClaims { reached },
@@ -229,36 +233,14 @@ impl LeaseState {
         })
     }
 
-    /// The teams whose principals together have reached a limit of one caller. `team_of` maps the
-    /// name of a principal to its team. A team with one principal is omitted, because the state
-    /// machine itself limits it.
-    pub fn teams_at_limit(
-        &self,
-        team_of: fn(&str) -> Option<&str>,
-    ) -> BTreeMap<String, LimitReached> {
-        let mut teams = BTreeMap::<_, (u64, u64, u64)>::new();
-        for usage in self.claims.by_caller.values() {
-            let Some(team) = team_of(usage.principal.as_str()) else { continue };
-            let (principals, claims, bytes) = teams.entry(team).or_default();
-            *principals += 1;
-            (*claims, *bytes) = (*claims + usage.claims, *bytes + usage.bytes);
-        }
-        let at_limit = teams.into_iter().filter_map(|(team, (principals, claims, bytes))| {
-            let reached = self.check_claims(claims).and(self.check_bytes(bytes, 1)).err()?;
-            (principals > 1 && reached.per_caller).then(|| (team.into(), reached))
-        });
-        at_limit.collect()
-    }
-
-    /// Checks that a caller with `own` claims may have another one.
+    /// The claims and the bytes that count against the limits of a caller: those of its team, if it
+    /// has one.
     #[inline(always)]
-    fn check_claims(&self, own: u64) -> Result<(), LimitReached> {
-        let limit = Limit {
-            all: ("claims_max", self.settings.claims_max),
-            own: ("claims_per_client_max", self.settings.claims_per_client_max),
-            unit: "claims",
-        };
-        limit.check(self.claims.len() as u64, own)
+    fn usage_of(&self, caller: Caller, principal: &PrincipalName) -> (u64, u64) {
+        match team_of(principal.as_str()).filter(|_| self.version >= DataVersion::V4) {
+            Some(team) => self.claims.by_team.usage(team),
+            None => self.claims.quota_usage(caller),
+        }
     }
 
     /// Checks that a caller that uses `own` bytes may use `added` more.
@@ -624,7 +606,7 @@ impl LeaseState {
         }
         let (is_new, token) = (claim.note() != *note, claim.token());
         let changed = claim.with_note(note.clone(), sequence.max(claim.note_sequence()));
-        let (_, own) = self.claims.quota_usage(claim.caller);
+        let (_, own) = self.usage_of(claim.caller, &self.claims.principal_of(claim.caller));
         let added = changed.bytes().saturating_sub(claim.bytes());
         self.check_bytes(own, added).map_err(|reached| Refusal::TooManyNotes { reached })?;
         self.claims.resize(handle, |claim| *claim = changed);

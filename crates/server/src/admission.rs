@@ -2,7 +2,7 @@
 //!
 //! [`Admission::admit`] refuses a request for four reasons, in this order: the client expects
 //! another cluster, it lacks the permission, the node is stopping, or the caller is above
-//! `requests_per_second_per_client_max` or its team's limit of claims. Renewals, releases and cancels need no permission and are
+//! `requests_per_second_per_client_max`. Renewals, releases and cancels need no permission and are
 //! not rate-limited, so that a holder can always keep or end its lease. Each session, watch and
 //! waiting call needs a *permit*. At the limit, a new session evicts another one, but a new watch
 //! or waiter is refused. Expensive work waits in a fair queue for its *turn*.
@@ -13,7 +13,7 @@
 
 use std::sync::OnceLock;
 
-use leasehold_access::rpcs::{self, Rpc};
+use leasehold_access::rpcs::Rpc;
 use leasehold_api::Problem;
 use leasehold_core::Answer;
 use leasehold_host::{Context, STREAM_BYTES};
@@ -24,8 +24,6 @@ use leasehold_limits::{
 use leasehold_raft::{Node, NodeStatus};
 use leasehold_types::{CLUSTER_ID_BYTES_MAX, ClusterId, Fault};
 use tokio_util::sync::CancellationToken;
-
-use crate::teams::Teams;
 
 /// The maximum number of concurrent reads. More would only increase their latency.
 const CONCURRENT_READS: usize = 64;
@@ -53,7 +51,6 @@ pub(crate) struct Admission {
     stopping: CancellationToken,
     pub(crate) limits: NodeLimits,
     requests: Rate,
-    teams: Teams,
     sessions: Pool,
     watches: Quota,
     waiting_calls: Quota,
@@ -75,7 +72,6 @@ impl Admission {
             stopping,
             limits: limits.clone(),
             requests: Rate::new(limits.requests_per_second_per_client_max()),
-            teams: Teams::default(),
             sessions: Pool::new(limits.sessions_max(), per_client),
             watches: Quota::new(limits.watches_max(), per_client),
             waiting_calls: Quota::new(limits.waiting_calls_max(), per_client),
@@ -106,9 +102,6 @@ impl Admission {
         }
         if policy == Policy::RateLimited {
             self.requests.count(context.source().caller, || self.node.runtime().now())?;
-        }
-        if rpc.index == rpcs::ACQUIRE.index {
-            self.teams.check(&self.node, &context.call.principal)?;
         }
         Ok(())
     }

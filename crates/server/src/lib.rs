@@ -34,7 +34,6 @@ mod proofs;
 mod serve;
 mod shard_groups;
 mod start;
-mod teams;
 mod waiting;
 
 pub use backup::offline_backup;

@@ -77,6 +77,14 @@ impl fmt::Display for Caller {
     }
 }
 
+/// For a service account of Kubernetes: its name up to and including the namespace. All accounts of
+/// a namespace share their limits, because its team can create any number of them.
+pub fn team_of(principal: &str) -> Option<&str> {
+    let (_issuer, subject) = principal.strip_prefix("jwt:")?.split_once(':')?;
+    let (_namespace, account) = subject.strip_prefix("system:serviceaccount:")?.split_once(':')?;
+    principal.strip_suffix(account)
+}
+
 /// The origin of a command: one connection of a caller. Queues serve callers round-robin, and also
 /// the connections of each caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

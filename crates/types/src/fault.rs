@@ -147,6 +147,11 @@ impl Fault {
     pub const fn surely_not_applied(&self) -> bool {
         self.codes().surely_not_applied
     }
+
+    /// Whether the client's token from an issuer has expired, or cannot be verified now.
+    pub const fn is_lapse(&self) -> bool {
+        matches!(self, Self::BearerExpired | Self::BearerUnverified { .. })
+    }
 }
 
 #[cfg(test)]

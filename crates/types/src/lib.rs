@@ -34,7 +34,7 @@ mod unknown_error;
 mod worker_note;
 
 pub use bad_field::{BadField, within};
-pub use caller::{Caller, ConnectionTag, Source};
+pub use caller::{Caller, ConnectionTag, Source, team_of};
 pub use causes::with_causes;
 pub use claim::{Acquire, ClaimAnswer, ClaimState, Event, EventDetails, EventKind, Renew};
 pub use fault::Fault;

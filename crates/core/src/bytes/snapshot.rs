@@ -168,6 +168,7 @@ fn read_claims(reader: &mut Reader<'_>) -> Result<Claims, DecodeError> {
     named.sort_unstable_by_key(|(caller, _)| **caller);
     for (_, usage) in named {
         usage.principal = reader.field()?;
+        claims.by_team.replace(&usage.principal, (0, 0), (usage.claims, usage.bytes));
     }
     Ok(claims)
 }

@@ -8,6 +8,7 @@ mod ranking;
 mod slab;
 mod slots;
 mod table;
+mod team_counts;
 
 pub(crate) use by_key::{Index, Key};
 pub(crate) use caller_counts::CallerCounts;
@@ -17,3 +18,4 @@ pub(crate) use ranking::Ranking;
 pub(crate) use slab::{ClaimSlab, Handle, Slab};
 pub(crate) use slots::Slots;
 pub(crate) use table::Map;
+pub(crate) use team_counts::TeamCounts;

@@ -184,9 +184,13 @@ fn settings(ends_per_entry: u64) -> Settings {
     }
 }
 
+/// Principals 3 and 4 are one team.
 fn name_of(caller: Caller) -> leasehold_types::PrincipalName {
-    let name =
-        if caller.is_principal() { format!("cn:{}", caller.number()) } else { String::new() };
+    let name = match caller.number() % 8 {
+        _ if !caller.is_principal() => String::new(),
+        number @ (3 | 4) => format!("jwt:k8s:system:serviceaccount:team:{number}"),
+        _ => format!("cn:{}", caller.number()),
+    };
     leasehold_types::PrincipalName::new(&name).expect("a name")
 }
 

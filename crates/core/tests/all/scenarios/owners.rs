@@ -1,6 +1,6 @@
 //! Claim ownership: principal names, listing by owner, and permission to set a note.
 
-use leasehold_core::{Acquire, Answer, Author, Command, LeaseState};
+use leasehold_core::{Acquire, Answer, Author, Batch, Command, DataVersion, LeaseState, Settings};
 use leasehold_types::{Caller, LeaseKind, LeaseTime, PrincipalName, Refusal};
 
 use crate::support::script::*;
@@ -117,16 +117,20 @@ fn pagination_does_not_miss_a_claim_that_is_granted_between_two_pages() {
 }
 
 #[test]
-fn the_principals_of_a_team_reach_the_limit_of_one_caller_together() {
-    let mut state = LeaseState::new(leasehold_core::Settings { claims_max: 20, ..settings() });
-    let at_limit = |state: &LeaseState| {
-        let teams = state.teams_at_limit(|name| name.get(..4));
-        Vec::from_iter(teams.into_iter().map(|(team, reached)| (team, reached.limit)))
+fn the_accounts_of_a_namespace_share_the_limit_of_one_caller_from_version_4_on() {
+    let of = |namespace: &str, number: u64| {
+        let name = format!("jwt:k8s:system:serviceaccount:{namespace}:{number}");
+        let (caller, principal) = (Caller::principal(number), PrincipalName::new(&name).unwrap());
+        Command::Acquire(Acquire {
+            caller,
+            principal,
+            ..acquire_request(&format!("a{number}@r{number}"))
+        })
     };
-    for number in 10..20 {
-        assert_eq!(at_limit(&state), []);
-        state.apply(LeaseTime(0), &[owned(number, acquire(&format!("a{number}@r{number}")))]);
+    for (version, expected) in [(DataVersion::V3, 15), (DataVersion::V4, 11)] {
+        let mut state = LeaseState::new(Settings { claims_max: 20, ..settings() });
+        let commands = (1..15).map(|number| of("a", number)).chain([of("b", 15)]).collect();
+        state.apply_batch(&Batch { version, at: LeaseTime(0), skip_to: None, commands });
+        assert_eq!(state.claims_len(), expected);
     }
-    state.apply(LeaseTime(0), &[20, 21].map(|it| owned(it, acquire(&format!("b{it}@r{it}")))));
-    assert_eq!(at_limit(&state), [("cn:1".to_owned(), 10)]);
 }

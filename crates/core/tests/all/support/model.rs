@@ -638,7 +638,10 @@ impl Model {
             ("claims_max", self.settings.claims_max),
             ("claims_per_client_max", self.settings.claims_per_client_max),
         ];
-        let used = [self.claims.len() as u64, own.len() as u64];
+        let is_of_team = |name: &leasehold_types::PrincipalName| name.as_str().starts_with("jwt:");
+        let of_team = self.claims.iter().filter(|claim| is_of_team(&claim.principal));
+        let counted = if is_of_team(&acquire.principal) { of_team.count() } else { own.len() };
+        let used = [self.claims.len() as u64, counted as u64];
         if let Some(reached) = reached(limits, used, "claims") {
             return Err(Refusal::TooManyClaims { reached });
         }
