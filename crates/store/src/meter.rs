@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedMutexGuard, watch};
 use tokio::time::Instant;
 
-use crate::engine::Engine;
+use crate::engine::{Engine, QuotaBasis};
 use crate::rules::allowance::{Allowance, Reservation, Room, growth_at_most};
 use crate::rules::end_of;
 
@@ -27,6 +27,10 @@ const AGE_FACTOR: u32 = 100;
 /// Near the quota, an exact count is repeated after this many times the duration of its scan,
 /// because another store may have deleted data.
 const TIGHT_AGE_FACTOR: u32 = 10;
+/// The smallest default quota, so that a team with little data can write while any space is left.
+const DEFAULT_QUOTA_MIN: u64 = 1 << 20;
+/// A team that has more bytes than the disk has free may add this fraction of the free space.
+const MARGIN_DIVISOR: u64 = 16;
 /// Above this number, the accounts without a write in flight are forgotten.
 const ACCOUNTS_MAX: usize = 10_000;
 
@@ -47,6 +51,8 @@ struct Account {
 struct Count {
     /// An upper bound on the stored bytes, including those of the writes in flight.
     bytes: u64,
+    /// The bytes at the first scan, or when they were last below the free space of the disk.
+    base: u64,
     is_exact: bool,
     in_flight: usize,
     /// The end and the duration of the last scan.
@@ -66,7 +72,12 @@ impl Meter {
 
     /// The bytes that a quota allows now. `None` if it is unlimited.
     pub(crate) fn limit_of(&self, quota: &Quota<'_>) -> Option<u64> {
-        quota.bytes.or_else(|| self.engine.default_quota())
+        let account = self.accounts.lock().get(quota.prefix).cloned();
+        Some(account.unwrap_or_default().limit(self.basis_of(quota)?))
+    }
+
+    fn basis_of(&self, quota: &Quota<'_>) -> Option<QuotaBasis> {
+        quota.bytes.map(QuotaBasis::Fixed).or_else(|| self.engine.default_quota())
     }
 
     /// Reserves the bytes of a write. `quotas` must be sorted, so that two writes cannot deadlock.
@@ -81,19 +92,23 @@ impl Meter {
         }
         let (growth, mut reservation) = (growth_at_most(write), Reservation::default());
         for quota in quotas {
-            let Some(mut limit) = self.limit_of(quota) else { continue };
+            let Some(mut basis) = self.basis_of(quota) else { continue };
             let account = self.account(quota.prefix);
             let mut gate = account.gate.clone().lock_owned().await;
             let count = *account.count.borrow();
             let is_current = count.is_younger_than(|took| AGE_MAX.max(AGE_FACTOR * took));
-            if growth > 0 && (!is_current || count.bytes + growth > limit) {
+            if growth > 0 && (!is_current || count.bytes + growth > account.limit(basis)) {
                 gate = self.measure(source, quota.prefix, &account, gate).await?;
-                limit = self.limit_of(quota).unwrap_or(limit);
+                basis = self.basis_of(quota).unwrap_or(basis);
             }
+            let limit = account.limit(basis);
             let room = limit.saturating_sub(account.count.borrow().bytes);
             let reserved = growth.min(room);
             account.count.send_modify(|count| {
                 (count.bytes, count.in_flight) = (count.bytes + reserved, count.in_flight + 1);
+                if matches!(basis, QuotaBasis::FreeSpace(free) if count.bytes <= free) {
+                    count.base = count.bytes;
+                }
             });
             drop(gate);
             if room < reservation.room.as_ref().map_or(growth, |smallest| smallest.bytes) {
@@ -154,7 +169,8 @@ impl Meter {
             let began = Instant::now();
             let bytes = stored_bytes(&*engine, source, &prefix).await?;
             let scan = Some((Instant::now(), began.elapsed()));
-            account.count.send_replace(Count { bytes, is_exact: true, in_flight: 0, scan });
+            let base = count.scan.map_or(bytes, |_| count.base.min(bytes));
+            account.count.send_replace(Count { bytes, base, is_exact: true, in_flight: 0, scan });
             Ok(gate)
         });
         scan.await.unwrap_or(Err(Fault::ShuttingDown))
@@ -162,6 +178,18 @@ impl Meter {
 }
 
 impl Account {
+    /// By default, a team may store as much as the disk has free. So it gets about half of what the
+    /// others leave, however much the database adds to each byte. The margin keeps a team working
+    /// if the writes of others have taken the free space below its size.
+    fn limit(&self, basis: QuotaBasis) -> u64 {
+        match basis {
+            QuotaBasis::Fixed(bytes) => bytes,
+            QuotaBasis::FreeSpace(free) => {
+                free.max(self.count.borrow().base + free / MARGIN_DIVISOR).max(DEFAULT_QUOTA_MIN)
+            }
+        }
+    }
+
     /// Ends a write that has reserved bytes. `growth` is what it has added, if that is known.
     fn settle(&self, reserved: u64, growth: Option<i64>) {
         self.count.send_modify(|count| {

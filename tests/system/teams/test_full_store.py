@@ -52,3 +52,14 @@ def test_a_team_can_use_the_space_that_an_unlimited_client_has_filled_and_freed(
     for key in range(60):
         wait_for(lambda: billing.write(lease, mutation("put", str(key), 500_000)) == OK, f"room for value {key}", timeout=60, pause=0.5)
     assert "compacting the database" in cluster.stores[0].process.output()
+
+
+def test_a_neighbour_that_takes_the_free_space_does_not_stop_a_larger_team(directory, issuer):
+    cluster, disk = start_cluster(directory, issuer, 100)
+    billing, search = cluster.member(issuer.token()), cluster.member(issuer.token("search"))
+    large, dump, keys = search.acquire("apps/search/index"), billing.acquire("apps/billing/dump"), map(str, itertools.count())
+    assert {search.write(large, mutation("put", next(keys), 1_000_000)) for _ in range(36)} == {OK}
+    while (result := billing.write(dump, mutation("put", next(keys), 1_000_000))) == OK:
+        pass
+    assert result == FULL and disk().free < 36_000_000
+    search.run("once", "apps/search/nightly", "--run=today", "--", "true")

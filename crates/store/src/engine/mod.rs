@@ -92,8 +92,8 @@ pub(crate) trait Engine: Debug + Send + Sync {
         end: String,
     ) -> Result<Sizes, Fault>;
 
-    /// The quota in bytes of a team's prefix, unless the access file sets one. `None` is unlimited.
-    fn default_quota(&self) -> Option<u64>;
+    /// The quota of a team's prefix, unless the access file sets one. `None` is unlimited.
+    fn default_quota(&self) -> Option<QuotaBasis>;
 
     /// The main limits, and how much of each is in use.
     async fn limits(&self) -> Vec<(Limit, usize)>;
@@ -115,6 +115,13 @@ pub(crate) enum Lookup {
     Page(Page),
     /// The read's token is above the high-water mark. Apply this request, then read again.
     RaiseFirst(Request),
+}
+
+/// The basis of a quota, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum QuotaBasis {
+    Fixed(u64),
+    FreeSpace(u64),
 }
 
 /// The result of [`Engine::sizes`].

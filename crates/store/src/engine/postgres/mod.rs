@@ -46,7 +46,9 @@ use tracing::warn;
 use crate::engine::activity::Activity;
 use crate::engine::health::Health;
 use crate::engine::queue::{self, PendingOutcome, StreamState};
-use crate::engine::{AnyError, Backup, Counters, Engine, Lookup, PostgresConfig, Sizes};
+use crate::engine::{
+    AnyError, Backup, Counters, Engine, Lookup, PostgresConfig, QuotaBasis, Sizes,
+};
 use crate::rules::allowance::KEY_OVERHEAD_BYTES;
 use crate::rules::{Metadata, Page, Query, Request, RequestResult, RestoreProgress, check_cluster};
 use connection::{Connection, number, signed};
@@ -288,8 +290,8 @@ impl Engine for Postgres {
     }
 
     /// A constant, because PostgreSQL does not tell a client its free space.
-    fn default_quota(&self) -> Option<u64> {
-        Some(STORE_PREFIX_BYTES.value as u64)
+    fn default_quota(&self) -> Option<QuotaBasis> {
+        Some(QuotaBasis::Fixed(STORE_PREFIX_BYTES.value as u64))
     }
 
     async fn limits(&self) -> Vec<(Limit, usize)> {

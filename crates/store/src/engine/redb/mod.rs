@@ -40,7 +40,7 @@ use redb::Database;
 use crate::engine::activity::Activity;
 use crate::engine::health::Health;
 use crate::engine::queue::{self, PendingOutcome, StreamState};
-use crate::engine::{Backup, Counters, Engine, Lookup, Sizes};
+use crate::engine::{Backup, Counters, Engine, Lookup, QuotaBasis, Sizes};
 use crate::execution::Execution;
 use crate::fault::StorageFault;
 use crate::rules::{Metadata, Query, Request, RequestResult};
@@ -53,8 +53,6 @@ use writer::Writer;
 /// Limit on concurrent reads of the database. A small number is enough, because most reads find
 /// their data in memory.
 const READS_MAX: usize = 16;
-/// The smallest default quota, so that a team with little data can write while any space is left.
-const DEFAULT_QUOTA_MIN: u64 = 1 << 20;
 
 #[derive(Debug)]
 pub(crate) struct Redb {
@@ -163,10 +161,8 @@ impl Engine for Redb {
         self.reader.run(source, move |database| Snapshot::take(database)?.sizes(&after, &end)).await
     }
 
-    /// A team may store as much as the disk has free. So it gets at most half of what the others
-    /// leave, and the rule holds however much the database adds to each byte.
-    fn default_quota(&self) -> Option<u64> {
-        self.reserve.free_bytes().map(|free| free.max(DEFAULT_QUOTA_MIN))
+    fn default_quota(&self) -> Option<QuotaBasis> {
+        self.reserve.free_bytes().map(QuotaBasis::FreeSpace)
     }
 
     async fn limits(&self) -> Vec<(Limit, usize)> {
