@@ -51,8 +51,14 @@ impl Error {
         }
     }
 
+    /// Whether a server has responded, but does not serve this client.
     pub(crate) const fn is_denial(&self) -> bool {
-        matches!(self, Self::Request(leasehold_client::Error::Denied(_)))
+        matches!(self, Self::Request(leasehold_client::Error::Denied(_))) || self.is_lapse()
+    }
+
+    /// Whether the client's token from an issuer has expired, or cannot be verified now.
+    pub const fn is_lapse(&self) -> bool {
+        matches!(self, Self::Request(leasehold_client::Error::Fault(fault)) if fault.is_lapse())
     }
 }
 

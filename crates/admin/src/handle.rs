@@ -29,13 +29,15 @@ pub(crate) type AdminService = AdminServiceClient<Channel>;
 pub struct Admin {
     pub(crate) config: ClientConfig,
     report: fn(&str),
+    /// The client for all calls. Without it, each operation has its own connections.
+    shared: Option<Client>,
 }
 
 impl Admin {
     /// Creates an admin client. Endpoints are validated on use, and may be empty, as for
     /// [`init`](Self::init).
     pub fn new(config: ClientConfig) -> Self {
-        Self { config, report: |text| tracing::debug!("{text}") }
+        Self { config, report: |text| tracing::debug!("{text}"), shared: None }
     }
 
     /// Calls `report` with a progress message whenever a long operation changes state.
@@ -49,13 +51,22 @@ impl Admin {
     }
 
     pub(crate) fn client(&self) -> Result<Client, BadField> {
-        Client::new(self.config.clone())
+        self.shared.clone().map_or_else(|| Client::new(self.config.clone()), Ok)
+    }
+
+    /// Makes all operations share their connections, for a caller that runs thousands of them.
+    pub fn with_one_client(self) -> Result<Self, BadField> {
+        Ok(Self { shared: Some(self.client()?), ..self })
     }
 
     /// Returns a copy of this client with other endpoints and another cluster id.
     pub(crate) fn with_endpoints(&self, endpoints: &[String], cluster_id: &str) -> Self {
         let (endpoints, cluster_id) = (endpoints.to_vec(), cluster_id.to_owned());
-        Self { config: ClientConfig { endpoints, cluster_id, ..self.config.clone() }, ..*self }
+        Self {
+            config: ClientConfig { endpoints, cluster_id, ..self.config.clone() },
+            shared: None,
+            ..*self
+        }
     }
 
     /// Returns a copy of this client that is pinned to the id of the cluster at the endpoints.

@@ -34,6 +34,9 @@ pub(crate) fn timeout_error(address: &str) -> Error {
 impl Admin {
     /// The error for a call that has failed: its innermost cause, and what to do about it.
     pub(crate) fn explain(&self, status: &Status) -> Error {
+        if let Some(lapse) = Some(Error::from(status.clone())).filter(Error::is_lapse) {
+            return lapse;
+        }
         let causes = || std::iter::successors(Some(status as Cause<'_>), |cause| cause.source());
         let innermost = causes().last().filter(|_| could_not_connect(status));
         let io_kind = innermost.and_then(|it| it.downcast_ref()).map(io::Error::kind);

@@ -75,7 +75,15 @@ async fn run_with_diagnosis(
                 // The subcommand has used up its timeout, so this diagnosis must be short.
                 Some(_) => outage(&Common { timeout: delay, ..common.clone() }).await,
             };
-            Err(found.into_iter().fold(failure, with_finding))
+            // Once the work has begun, the message says how far it got.
+            let progress = (!waits()).then(|| format!("{failure}; "));
+            let explain = |failure, found| {
+                let explained = with_finding(failure, found);
+                let progress = progress.as_deref().filter(|it| !it.starts_with(&explained.message));
+                let message = format!("{}{}", progress.unwrap_or_default(), explained.message);
+                Failure { message, ..explained }
+            };
+            Err(found.into_iter().fold(failure, explain))
         }
         ended => ended,
     }
@@ -87,13 +95,12 @@ async fn outage(common: &Common) -> Option<Finding> {
 
 /// Replaces the message with the reason why no server responded.
 fn with_finding(failure: Failure, found: Finding) -> Failure {
-    // The diagnosis can time out on a busy machine. It must not hide the library's hint about TLS.
+    // The diagnosis can time out on a busy machine. It must not hide the library's hint about TLS,
+    // or a server's response about the token.
     let names_setting =
         |text: &str| ["LEASEHOLD_CA", "LEASEHOLD_CERT"].iter().any(|it| text.contains(it));
-    if found.reason == "NO_ANSWER"
-        && names_setting(&failure.message)
-        && !names_setting(&found.remedy)
-    {
+    let hides_hint = names_setting(&failure.message) && !names_setting(&found.remedy);
+    if found.reason == "NO_ANSWER" && (hides_hint || failure.reason.starts_with("BEARER_")) {
         return failure;
     }
     let doubt = if failure.may_have_applied { ". The request may have taken effect" } else { "" };

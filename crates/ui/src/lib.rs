@@ -98,6 +98,10 @@ struct Rejection {
 impl From<Error> for Rejection {
     fn from(error: Error) -> Self {
         use leasehold_client::Error::{BadField, Denied, Refused};
+        if error.is_lapse() {
+            let (status, message) = (StatusCode::UNAUTHORIZED, error.to_string());
+            return Self { status, reason: "NOT_AUTHENTICATED", message };
+        }
         let status = match &error {
             Error::Request(Denied(AccessRefusal::NotAuthenticated { .. })) => {
                 StatusCode::UNAUTHORIZED

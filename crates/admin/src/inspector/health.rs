@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::Inspector;
 use super::clocks::{Estimate, is_locally_corrected};
-use super::findings::{Checks, Finding, Severity};
+use super::findings::{CHECK_BEARER, Checks, Finding, Severity};
 use super::survey::{Server, newest_report};
 use crate::error::Error;
 use crate::node::NodeReport;
@@ -139,6 +139,11 @@ impl Inspector {
             health = self.summarise(&servers);
         }
         let Health { leader_id, denial, findings, .. } = health;
+        if let Some(lapse) = denial.as_ref().filter(|denial| denial.is_lapse()) {
+            let (reason, remedy) = (lapse.reason_and_exit_code().0, CHECK_BEARER.to_owned());
+            let (server, problem) = (String::new(), lapse.to_string());
+            return Some(Finding { severity: Severity::Down, reason, server, problem, remedy });
+        }
         let has_store = servers.iter().any(|it| it.is_store && it.error.is_none());
         // Omit a cluster id mismatch, because the client library reports it if it matters to the
         // request.

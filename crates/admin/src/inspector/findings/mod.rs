@@ -29,6 +29,8 @@ const LOCAL_MACHINE: &str = "this machine";
 const GRACE: &str = "DURATION is the longest ttl plus lock-delay of any client";
 const EMPTY: &str = "move the files out of its data directory, and start it again";
 
+pub(super) const CHECK_BEARER: &str = "check the token in LEASEHOLD_BEARER_FILE";
+
 /// The severity of a finding, worst first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -229,9 +231,10 @@ impl<'a> Checks<'a> {
         let option = if first.is_store { "--store" } else { "--endpoints" };
         let of_error = silent.iter().find_map(|server| match server.error.as_ref()? {
             Error::Tls { remedy, .. } => Some(*remedy),
-            error => {
-                error.is_denial().then_some("give this client a permission in the access file")
-            }
+            error => error.is_denial().then_some(match error.is_lapse() {
+                true => CHECK_BEARER,
+                false => "give this client a permission in the access file",
+            }),
         });
         let is_wrong = silent.iter().all(|it| it.error == Some(Error::WrongService));
         let remedy = match of_error {

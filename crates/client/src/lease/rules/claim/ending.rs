@@ -127,7 +127,8 @@ impl Claim {
     }
 
     /// Ends the lease by its request id, because the cluster refused the token. That happens if
-    /// this client has changed its principal since the grant, for example with a new certificate.
+    /// this client has changed its principal since the grant, for example with a new certificate,
+    /// or if its token from an issuer has expired.
     pub(super) fn end_by_request_id(&mut self, step: &Step<'_>) {
         if let Phase::Ending(ending) = &mut self.phase {
             ending.token = None;

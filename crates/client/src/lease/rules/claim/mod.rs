@@ -168,8 +168,9 @@ pub(crate) struct Claim {
     unsettled: u32,
     /// Whether the cluster has accepted an Acquire with the current request id.
     was_accepted: bool,
-    /// The last Acquire failed because a member runs a version that does not support it.
-    saw_outdated_member: bool,
+    /// Why the last Acquire has failed, if that can last: a member is too old for the request, or
+    /// the client's token has lapsed.
+    lasting_fault: Option<Box<Fault>>,
     /// Whether the wait for a grace period has been logged.
     logged_grace_period: bool,
     /// The attempt in flight. Nothing else is sent until it is answered or times out.
@@ -297,7 +298,7 @@ impl Claim {
             first_sent: None,
             unsettled: 0,
             was_accepted: false,
-            saw_outdated_member: false,
+            lasting_fault: None,
             logged_grace_period: false,
             in_flight: None,
             may_be_delayed: false,
@@ -642,10 +643,13 @@ impl Claim {
 
     /// The fault to report when the time limit has passed.
     fn timeout_fault(&self, step: &Step<'_>) -> Fault {
-        match self.first_sent {
-            Some(_) if self.saw_outdated_member && self.unsettled == 0 => Fault::OutdatedMember,
-            Some(_) => outcome_unknown("no definite answer within the time limit"),
-            None => step.unreachable.cloned().unwrap_or(Fault::NoLeader { leader_address: None }),
+        match (self.first_sent, self.lasting_fault.as_deref()) {
+            (Some(_), Some(fault)) if self.unsettled == 0 => fault.clone(),
+            (Some(_), Some(fault)) => outcome_unknown(format!("no definite answer after: {fault}")),
+            (Some(_), None) => outcome_unknown("no definite answer within the time limit"),
+            (None, _) => {
+                step.unreachable.cloned().unwrap_or(Fault::NoLeader { leader_address: None })
+            }
         }
     }
 

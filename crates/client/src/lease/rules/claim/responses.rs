@@ -21,7 +21,7 @@ impl Claim {
         step: &mut Step<'_>,
     ) {
         self.clear_in_flight(attempt);
-        self.saw_outdated_member = false;
+        self.lasting_fault = None;
         self.was_accepted = true;
         self.unsettled = self.unsettled.saturating_sub(1);
         self.on_claim_state(sent, answer, step);
@@ -36,11 +36,14 @@ impl Claim {
         step: &mut Step<'_>,
     ) {
         let awaited = self.clear_in_flight(attempt);
-        let is_too_old = matches!(problem, Problem::Fault(Fault::OutdatedMember));
-        if is_too_old && !self.saw_outdated_member && !self.acquire.wait.is_none() {
+        let lasting = match problem {
+            Problem::Fault(it) if it.is_lapse() || *it == Fault::OutdatedMember => Some(it.clone()),
+            _ => None,
+        };
+        if lasting.is_some() && self.lasting_fault.is_none() && !self.acquire.wait.is_none() {
             self.log_wait(problem);
         }
-        self.saw_outdated_member = is_too_old;
+        self.lasting_fault = lasting.map(Box::new);
         if problem.surely_not_applied() {
             self.unsettled = self.unsettled.saturating_sub(1);
         }
@@ -176,6 +179,9 @@ impl Claim {
             }
             Ok(ended_now) => self.on_end_confirmed(ended_now, step),
             Err(Problem::Refusal(Refusal::NotOwner { .. })) => self.end_by_request_id(step),
+            Err(Problem::Fault(fault)) if fault.is_lapse() && ending.token.is_some() => {
+                self.end_by_request_id(step);
+            }
             // A refusal of a newer server does not prove that the claim has ended.
             Err(problem @ Problem::Refusal(Refusal::Unknown(_))) if problem.reason() != "ENDED" => {
                 if self.has_reported {
