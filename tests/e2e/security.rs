@@ -9,6 +9,7 @@ mod handshakes;
 mod permissions;
 mod proofs;
 mod renewals;
+mod stolen;
 mod tenants;
 mod tls;
 mod waiters;

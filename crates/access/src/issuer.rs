@@ -73,7 +73,10 @@ impl RawIssuer {
             return bad("ca", "a path", "nothing, unless `keys` is an https URL");
         }
         let keys = match issuer {
-            _ if is_url && keys.contains(['@', '?', '#']) || keys.contains("/.well-known/") => {
+            _ if is_url
+                && (keys.contains(['@', '?', '#']) || keys.trim_end_matches('/') == "https:")
+                || keys.contains("/.well-known/") =>
+            {
                 return bad("keys", "another URL", "the issuer's URL, as in the claim `iss`");
             }
             None if is_url => KeySource::Discovery { url: keys, ca },

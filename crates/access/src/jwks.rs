@@ -12,7 +12,7 @@ use serde_json::Value;
 const KEYS_MAX: usize = 256;
 const RSA_BYTES_MIN: usize = 256;
 
-/// The keys of one issuer. There is at least one.
+/// The keys of one issuer.
 #[derive(Debug, PartialEq, Eq)]
 pub struct KeySet {
     /// The value of the claim `iss` in the issuer's tokens.
@@ -44,9 +44,6 @@ pub enum BadKeySet {
     /// The parser's message is omitted, because it could quote a private key.
     #[error("it is not a JSON Web Key Set, which is an object with the list \"keys\"")]
     Form,
-    /// No key is for a supported algorithm.
-    #[error("it has no public key for RS256 (2048 bits or more) or ES256")]
-    Empty,
     /// There are too many keys.
     #[error("it has more than {KEYS_MAX} keys")]
     TooLarge,
@@ -63,8 +60,7 @@ impl KeySet {
             serde_json::from_str(leasehold_types::trim_input(json)).map_err(|_| BadKeySet::Form)?;
         let keys = Vec::from_iter(raw.keys.iter().filter_map(Key::read));
         match keys.len() {
-            0 => Err(BadKeySet::Empty),
-            1..=KEYS_MAX => Ok(Self { issuer, keys }),
+            ..=KEYS_MAX => Ok(Self { issuer, keys }),
             _ => Err(BadKeySet::TooLarge),
         }
     }

@@ -16,6 +16,21 @@ pub(crate) fn split_label(text: &str) -> Option<(&str, &str)> {
     (1..=LABEL_BYTES_MAX).contains(&end).then(|| text.split_at(end))
 }
 
+/// Refuses a misspelt placeholder, which would be matched literally. Other text in braces, such as
+/// a GUID, is allowed.
+pub(crate) fn check_braces(field: &'static str, text: &str) -> Result<(), BadField> {
+    let is_word = |it: &str| it.chars().all(|it| it.is_ascii_alphabetic() || " _-.".contains(it));
+    let mut words = text.split('{').skip(1).filter_map(|it| Some(it.split_once('}')?.0));
+    if words.any(|word| is_word(word) && word != "namespace")
+        || text.contains("${")
+        || text.contains("{{")
+    {
+        let allowed = "the placeholder `{namespace}`, and no other";
+        return Err(BadField::new(field, format!("{text:?}"), allowed));
+    }
+    Ok(())
+}
+
 /// A text that can contain the placeholder once.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Template {
@@ -27,12 +42,7 @@ pub(crate) struct Template {
 impl Template {
     /// A pattern for principals. The end of the label must be unambiguous.
     pub(crate) fn of_principal(text: &str) -> Result<Self, BadField> {
-        let is_word = |it: &str| it.chars().all(|it| it.is_ascii_alphabetic() || it == ' ');
-        let mut words = text.split('{').skip(1).filter_map(|it| Some(it.split_once('}')?.0));
-        if words.any(|word| is_word(word) && word != "namespace") {
-            let allowed = "the placeholder `{namespace}`, and no other";
-            return Err(BadField::new("principal", format!("{text:?}"), allowed));
-        }
+        check_braces("principal", text)?;
         let allowed = "one `{namespace}`, at the end or before a separator such as `:`";
         Self::new(text, |after| !after.starts_with(|it| is_in_label(it) || it == '*'))
             .ok_or_else(|| BadField::new("principal", format!("{text:?}"), allowed))

@@ -4,7 +4,7 @@ use bytesize::ByteSize;
 use leasehold_types::BadField;
 use serde::Deserialize;
 
-use crate::namespace::Template;
+use crate::namespace::{Template, check_braces};
 
 /// A limit on the stored bytes of the resources that a prefix or a name covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,6 +29,9 @@ impl RawQuota {
         if !(prefix.is_empty() || prefix.ends_with('/') || in_rules) {
             let allowed = "a prefix that ends with `/`, or the name of a resource in a rule";
             return Err(BadField::new("prefix", format!("{prefix:?}"), allowed));
+        }
+        if !in_rules {
+            check_braces("prefix", prefix)?;
         }
         let size = match bytes {
             toml::Value::String(text) => text.parse::<ByteSize>().ok().map(|it| it.as_u64()),

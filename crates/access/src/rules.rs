@@ -8,7 +8,7 @@ use serde::Deserialize;
 
 use crate::bad_toml::{BadToml, from_toml};
 use crate::issuer::{Issuer, RawIssuer};
-use crate::namespace::Template;
+use crate::namespace::{Template, check_braces};
 use crate::permission::{Permission, Scope};
 use crate::principal::{Pattern, Principal};
 use crate::quota::{Quota, RawQuota, quotas_of};
@@ -51,6 +51,9 @@ impl Rule {
         let resources: Vec<_> = resources.collect::<Result<_, _>>()?;
         let principals = principals.iter().map(|text| Pattern::new(text));
         let principals: Vec<_> = principals.collect::<Result<_, _>>()?;
+        if principals.iter().any(|it| it.0.around().is_some()) {
+            resources.iter().try_for_each(|it| check_braces("resources", it.as_str()))?;
+        }
         let has_placeholder = resources.iter().any(|it| it.around().is_some());
         for pattern in &principals {
             let bad =

@@ -3,7 +3,7 @@
 //   launch default-signals PROGRAM...   with no signal ignored; LAUNCHED_PID is its process id
 //   launch new-group PROGRAM...         in a process group of its own
 //   launch new-session PROGRAM...       in a session of its own
-//   launch terminal PROGRAM...          in a new terminal, whose output this process prints
+//   launch terminal PROGRAM...          in a new terminal, whose output this process prints, and into which it types $TYPED
 #define _GNU_SOURCE
 #include <fcntl.h>
 #include <signal.h>
@@ -27,6 +27,8 @@ static void fork_into_terminal(void) {
     int terminal = check(open(ptsname(master), O_RDWR | O_NOCTTY), "open");
     if (check(fork(), "fork") > 0) {
         close(terminal);
+        const char *typed = getenv("TYPED");
+        if (typed) check(write(master, typed, strlen(typed)), "write");
         for (char byte; read(master, &byte, 1) == 1;) putchar(byte);
         exit(0);
     }

@@ -99,7 +99,7 @@ async fn an_operator_lists_the_claims_of_a_compromised_principal_and_blocks_its_
     assert!(text(&run("ann", "--output json list").await).contains(r#""principal":"cn:ann""#));
     assert!(!text(&run("bob", "get jobs/pool").await).contains("cn:"));
     assert_eq!(run("bob", "list jobs/ --principal cn:ann").await.status.code(), Some(77));
-    assert!(!run("ann", "list --principal cn:b*").await.status.success());
+    assert_eq!(columns("list --principal cn:b*").await, [second, waits, closed]);
     // The next page can come from another node.
     let mut list =
         pb::ListRequest { principal: "cn:bob".into(), page_size: 1, ..Default::default() };

@@ -1,6 +1,7 @@
 """The client libraries and `lock` follow a token file whose tokens expire."""
 
 import itertools
+import json
 import threading
 import time
 from contextlib import ExitStack, contextmanager
@@ -76,7 +77,7 @@ def test_a_library_works_through_rotations_and_keeps_its_lease_while_its_token_i
         cluster.wait_until(member.token, "BEARER_EXPIRED")
         refused = holder.start_acquire(f"{JOB}-2")
         outlast_ttl(cluster, member)
-        refused.fails("UNAVAILABLE", naming="expired")
+        refused.fails("UNAVAILABLE")
         assert lease.check() and state(cluster)["lease"]["token"] == str(lease.token)
         later.stop()
         lease.send("release").succeeds()
@@ -85,21 +86,6 @@ def test_a_library_works_through_rotations_and_keeps_its_lease_while_its_token_i
         member.use(issuer.token())
         waiting.lease().increments_to(next(counter))
         holder.acquire(f"{JOB}-2").increments_to(1)
-
-
-@pytest.mark.parametrize("language", DRIVERS)
-def test_a_waiter_keeps_its_place_while_its_token_is_expired(directory, cluster, issuer, language):
-    member = cluster.member(issuer.token())
-    member.acquire(JOB)
-    with ExitStack() as stack:
-        waiter = Driver(stack, directory, "waiter", DRIVERS[language], member.variables(), [])
-        with rotating(cluster, issuer, member, lambda: None):
-            waiter.start_acquire(JOB, TTL, FOREVER)
-            order = queue(cluster, 1)
-        assert queue(cluster, 1) == order
-        wait_for(lambda: waiter.warnings("BEARER_EXPIRED"), "the waiter to notice the expiry", timeout=60)
-        outlast_ttl(cluster, member)
-        assert [it.get("holder") for it in state(cluster).get("queue", [])] == order
 
 
 def test_lock_works_through_rotations_and_keeps_its_lease_while_its_token_is_expired(directory, cluster, issuer):
@@ -127,7 +113,8 @@ def test_lock_works_through_rotations_and_keeps_its_lease_while_its_token_is_exp
     assert state(cluster)["lease"]["token"] == token and queue(cluster, 2) == ["waiter", "later"]
     done.touch()
     holder.finish()
-    assert state(cluster).get("lease", {}).get("token") != token
+    claims = json.loads(cluster.run("history", JOB, "--output=json"))["claims"]
+    assert [it["state"] for it in claims if str(it["token"]) == token] == ["released"]
 
     member.use(issuer.token())
     waiter.finish()

@@ -41,9 +41,10 @@ def test_expired_foreign_unsigned_and_long_lived_tokens_are_refused(cluster, iss
         member = cluster.member(token)
         assert {outcome(member.try_acquire(f"{JOB}-2")), member.write(lease), *member.reads()} == {reason}, name
         for command in ["acquire", f"{JOB}-2"], ["data", "list", JOB]:
-            refused = member.attempt(*command, "--timeout=2s")
+            # On a busy machine, the timeout can end the first attempt too.
+            refused = wait_for(lambda: word in (it := member.attempt(*command, "--timeout=2s")).stderr and it, f"the cause for {name}")
             assert refused.returncode == (77 if reason == "NOT_AUTHENTICATED" else 69), (name, refused)
-            assert word in refused.stderr and token not in refused.stderr, (name, refused)
+            assert token not in refused.stderr and "firewall" not in refused.stderr, (name, refused)
 
 
 def test_a_token_is_refused_in_plain_text(directory, issuer):
@@ -171,15 +172,5 @@ def test_the_service_accounts_of_a_namespace_have_one_share_of_the_claims(cluste
     for number in range(32):
         member.use(issuer.token(sub=f"system:serviceaccount:billing:account-{number}"))
         outcomes.append(outcome(member.try_acquire(f"{JOB}-{number}")))
-        if outcomes.count(OK) == 16 and outcomes[-1] == OK:
-            # A node counts the claims of a namespace only ten times a second, so this account lets it catch up.
-            wait_for(lambda: is_refused(member), "the namespace's limit", timeout=30, pause=0.5)
-    assert outcomes.count(OK) == 16 and set(outcomes) <= {OK, "QUEUE_FULL", "TOO_MANY_CLAIMS"}
+    assert outcomes == [OK] * 16 + ["TOO_MANY_CLAIMS"] * 16
     cluster.member(issuer.token("search")).acquire("apps/search/job")
-
-
-def is_refused(member):
-    answer = member.try_acquire(JOB)
-    if "lease" in answer:
-        member.call(f"{LEASES}/Cancel", requestId=answer["lease"]["requestId"], workStopped=True)
-    return "lease" not in answer

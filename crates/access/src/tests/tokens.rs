@@ -110,12 +110,13 @@ fn a_token_is_refused_with_another_signer_or_with_any_changed_character() {
 }
 
 #[test]
-fn a_key_set_without_a_key_for_signatures_is_refused() {
+fn a_key_set_has_only_keys_for_signatures_and_its_errors_quote_nothing() {
     let mut for_encryption = Signer::new().jwk();
     for_encryption["use"] = "enc".into();
     let short = json!({"kty": "RSA", "n": base64([255; 128]), "e": "AQAB"});
     let keys = json!({"keys": [for_encryption, short, {"kty": "oct", "k": "secret"}]});
-    for text in [&*keys.to_string(), "<html>", "{}", r#"{"keys": "secret"}"#] {
+    assert_eq!(KeySet::read("us".into(), &keys.to_string()).unwrap().keys, []);
+    for text in ["<html>", "{}", r#"{"keys": "secret"}"#] {
         assert!(!KeySet::read("us".into(), text).unwrap_err().to_string().contains("secret"));
     }
 }

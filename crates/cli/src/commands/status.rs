@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::common::Common;
 use crate::exit::{Exit, Failure, OTHER, UNAVAILABLE};
-use crate::output::{Format, align_columns, print_line};
+use crate::output::{Format, align_columns, is_interactive, print_line};
 
 /// Show whether the cluster is healthy, and what to do if not
 ///
@@ -34,6 +34,7 @@ pub(crate) struct StatusArgs {}
 const HEADER: &str = "NODE\tADDRESS\tROLE\tCOMMIT\tAPPLIED\tVERSION";
 /// The width of the text. Only an address or a command that is too long for a line exceeds it.
 const WIDTH: usize = 80;
+const ERROR_PREFIX: &str = "leasehold: ";
 /// The indentation of a line that continues the one before it.
 const INDENT: &str = "         ";
 
@@ -50,7 +51,11 @@ pub(super) fn conclude(health: &Health, view: impl Fn(&Health) -> String) -> Res
         None | Some(Finding { severity: Severity::Warning, .. }) => Ok(Exit::Done),
         Some(first) => {
             let code = if first.severity == Severity::Down { UNAVAILABLE } else { OTHER };
-            Err(Failure::new(code, first.reason, format!("{}: {first}", health.verdict)))
+            let message = format!("{}: {first}", health.verdict);
+            // A log gets one line. A terminal would break it in the middle of a word.
+            let wrapped =
+                wrap(&format!("{ERROR_PREFIX}{message}"))[ERROR_PREFIX.len()..].to_owned();
+            Err(Failure::new(code, first.reason, if is_interactive() { wrapped } else { message }))
         }
     }
 }
@@ -165,5 +170,31 @@ fn store_summary(server: &ServerHealth) -> String {
              {INDENT}revision {}, highest token {}",
             it.version, it.resources, it.keys, it.stale_refused, it.revision, it.highest_token
         ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_warning_is_wrapped_but_its_command_stays_on_one_line() {
+        let command = "`leasehold cluster set claims_per_client_max 100000`";
+        let line = format!("warning: {}run {command}, or wait", "the limit is near; ".repeat(7));
+        let wrapped = wrap(&line);
+        assert!(wrapped.lines().all(|line| line.len() <= WIDTH), "{wrapped}");
+        assert!(wrapped.contains(command), "{wrapped}");
+        assert_eq!(wrapped.replace("\n  ", " "), line);
+    }
+
+    #[test]
+    fn long_names_displace_the_last_columns_of_the_table() {
+        let header = |name_bytes| {
+            let (name, address) = ("n".repeat(name_bytes), "a".repeat(name_bytes + 17));
+            let table = node_table(&[&ServerHealth { name, address, ..Default::default() }]);
+            assert!(table.lines().all(|line| line.len() <= WIDTH), "{table}");
+            table.lines().next().unwrap().split_whitespace().count()
+        };
+        assert_eq!([header(6), header(18), header(23)], [6, 4, 3]);
     }
 }

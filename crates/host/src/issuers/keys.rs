@@ -23,6 +23,8 @@ const DEMAND_INTERVAL: Duration = Duration::from_secs(10);
 /// The refresh interval for a file, and the first backoff.
 const SHORT_INTERVAL: Duration = Duration::from_secs(1);
 
+const NO_USABLE_KEY: &str = "it has no public key for RS256 (2048 bits or more) or ES256";
+
 /// The keys of one issuer. Its thread ends when this is dropped.
 #[derive(Debug)]
 pub(super) struct IssuerKeys {
@@ -106,7 +108,9 @@ impl IssuerKeys {
             tracing::info!(target: "audit", issuer, keys, "loaded the keys of an issuer");
             Arc::new(new)
         });
-        *self.state.lock() = State { keys: Some((keys, *fetched_ms)), error: String::new() };
+        // An empty set replaces the old keys too, because the issuer has withdrawn them.
+        let error = if keys.keys.is_empty() { NO_USABLE_KEY } else { "" }.to_owned();
+        *self.state.lock() = State { keys: Some((keys, *fetched_ms)), error };
         Ok(())
     }
 

@@ -107,7 +107,9 @@ impl Issuers {
     pub(crate) fn verify(&self, token: &[u8]) -> Result<Arc<Credential>, String> {
         let jwt = Jwt::parse(token).ok_or("the server's access file does not list it")?;
         let (issuers, now_ms) = (self.issuers.lock().clone(), MachineClock.wall_clock_ms());
-        let mut verdict = Err("the server's access file does not list its issuer".to_owned());
+        let named = format!("{:.200}", jwt.issuer().unwrap_or_default());
+        let mut verdict =
+            Err(format!("the server's access file does not list its issuer, {named:?}"));
         // Several sections can match, because clusters of Kubernetes often have the same `iss`.
         for keys in &issuers {
             let name = &keys.issuer.name;

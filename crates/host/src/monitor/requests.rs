@@ -119,9 +119,8 @@ impl Monitor {
         }
         match problem {
             _ if problem.limit().is_some_and(|reached| reached.per_caller) => 1,
-            Problem::Fault(
-                Fault::OtherCluster { .. } | Fault::BearerExpired | Fault::BearerUnverified { .. },
-            ) => 1,
+            Problem::Fault(Fault::OtherCluster { .. }) => 1,
+            Problem::Fault(fault) if fault.is_lapse() => 1,
             Problem::Fault(_) => 2,
             _ => 1,
         }

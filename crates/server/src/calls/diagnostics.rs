@@ -113,12 +113,17 @@ impl Call for pb::HistoryRequest {
             true => scan(&pipeline.node, prefix, RESOURCES_MAX + 1).await?,
             false => Overview::default(),
         };
-        let queued = request.only_queued.then(|| std::mem::take(&mut overview.queued));
+        let only = match owners.as_ref().filter(|_| request.limit > 0 && !request.exact) {
+            Some(owners) => {
+                Some(owners.resources(&pipeline.node, prefix, RESOURCES_MAX + 1).await?)
+            }
+            None => request.only_queued.then(|| std::mem::take(&mut overview.queued)),
+        };
         // Reads the state before the history, so that a lease that ends in between appears in both
         // rather than in neither.
         let live = match request.limit {
             0 => None,
-            _ => Some(read_live(pipeline, &request, queued).await?),
+            _ => Some(read_live(pipeline, &request, only).await?),
         };
         let mut answer = history.coverage(&request);
         let may_force = |resource: &str| context.may_see_principals(resource);

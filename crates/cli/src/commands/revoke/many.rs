@@ -6,9 +6,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt};
+use leasehold_access::check_typed_prefix;
 use leasehold_admin::Admin;
 use leasehold_client::internal::page_of_resources;
-use leasehold_types::{ClaimState, FencingToken, check_text, trim_input};
+use leasehold_types::{
+    ClaimState, FencingToken, check_text, command_line, resource_of_slot, trim_input,
+};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout_at};
 
@@ -134,7 +137,15 @@ async fn revoke(admin: &Admin, lease: &Lease, reason: &str) -> Result<Option<Dur
 
 pub(super) async fn run(common: &Common, args: &RevokeArgs) -> Result<Exit, Failure> {
     check_text("reason", &args.reason, 1..=256, "1 to 256 bytes without control characters")?;
-    let (admin, selection) = (common.cluster_admin()?, Selection::read(common, args).await?);
+    if let Some(prefix) = &args.prefix {
+        check_typed_prefix("prefix", prefix)?;
+        if let Some(whole) = resource_of_slot(prefix) {
+            let advice = command_line("revoke", &[whole], "--token TOKEN");
+            return Err(Failure::usage(format!("{prefix} is a slot; revoke it with `{advice}`")));
+        }
+    }
+    let (admin, selection) =
+        (common.cluster_admin()?.with_one_client()?, Selection::read(common, args).await?);
     common.is_under_way.store(true, Ordering::Relaxed);
     if selection.leases.is_empty() {
         let waiting = selection.waiting;
@@ -169,7 +180,7 @@ pub(super) async fn run(common: &Common, args: &RevokeArgs) -> Result<Exit, Fail
     }?;
     let after = Selection::read(common, args).await?;
     let new = after.leases.keys().filter(|it| !selection.leases.contains_key(it)).count();
-    if !is_json && new + after.waiting > 0 {
+    if new + after.waiting > 0 {
         let (new, waiting) = (leases(new), after.waiting);
         say(&format!("leasehold: {new} granted meanwhile and {waiting} waiting claims also match"));
     }
