@@ -35,7 +35,7 @@ fn mentions(word: &str) -> Vec<PathBuf> {
 }
 
 #[test]
-fn the_wall_clock_is_used_only_for_tokens_and_display() {
+fn the_wall_clock_is_used_only_for_tokens_credentials_and_display() {
     assert!(all_sources().len() > 100, "this test sees the sources");
     let mut readers = mentions("SystemTime");
     // A watch hands a node's time to the application, but reads no clock.
@@ -53,7 +53,8 @@ fn the_wall_clock_is_used_only_for_tokens_and_display() {
     ];
     for path in mentions("wall_clock_ms") {
         let path = path.display().to_string().replace('\\', "/");
-        assert!(for_people.iter().any(|part| path.contains(part)), "{path}");
+        let is_for_credentials = path.contains("/host/src/issuers/");
+        assert!(is_for_credentials || for_people.iter().any(|part| path.contains(part)), "{path}");
     }
     for word in ["CLOCK_REALTIME", "ClockId::Realtime", "chrono::"] {
         assert_eq!(mentions(word), Vec::<PathBuf>::new(), "{word}");

@@ -88,9 +88,9 @@ async fn revoke_lists_the_leases_of_a_principal_and_revokes_them_only_after_a_co
     let teams = Teams::start().await;
     for (client, line) in [
         ("bob", "jobs/a --holder b1"),
-        ("bob", "jobs/pool --holder b2 --limit 3"),
-        ("bob", "jobs/pool --holder b3 --limit 3"),
-        ("ann", "jobs/pool --holder a1 --limit 3"),
+        ("bob", "jobs/pool --holder b2 --slots 3"),
+        ("bob", "jobs/pool --holder b3 --slots 3"),
+        ("ann", "jobs/pool --holder a1 --slots 3"),
         ("bob", "jobs/read --holder b4 --shared"),
         ("ann", "jobs/read --holder a2 --shared"),
         ("ann", "jobs/b --holder a3"),

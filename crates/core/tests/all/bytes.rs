@@ -206,7 +206,7 @@ fn a_wrong_document_kind_or_version_is_reported() {
     assert_eq!(decode_commands(&batch), Err(other(Document::Commands, 1, 1)));
     assert_eq!(decode_outcomes(&batch), Err(other(Document::Outcomes, 1, 1)));
     assert_eq!(LeaseState::restore(&batch).err(), Some(other(Document::Snapshot, 1, 1)));
-    for (version, hint) in [(0, ""), (4, ", which only a newer version of leasehold reads")] {
+    for (version, hint) in [(0, ""), (5, ", which only a newer version of leasehold reads")] {
         let refused = Batch::decode(&[1, version, 0, 0]).expect_err("another version");
         let expected = "expected a batch (document 1 in version 4), found document 1 in version";
         assert_eq!(refused.to_string(), format!("{expected} {version}{hint}"));
