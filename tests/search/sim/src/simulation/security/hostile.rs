@@ -164,6 +164,10 @@ impl HostileClients {
                 let prefix = self.pick(&PREFIXES).to_owned();
                 lease::ListRequest { prefix, ..Default::default() }.encode_to_vec()
             }
+            Method::Usage => {
+                let prefix = self.pick(&PREFIXES).to_owned();
+                store::UsageRequest { prefix, ..Default::default() }.encode_to_vec()
+            }
             Method::Watch => {
                 let exact = self.rng.bool();
                 let prefix = self.pick(if exact { &RESOURCES } else { &PREFIXES }).to_owned();

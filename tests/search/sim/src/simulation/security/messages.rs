@@ -27,6 +27,7 @@ pub(super) enum Method {
     SetNote,
     Get,
     List,
+    Usage,
     Watch,
     History,
     Session,
@@ -108,6 +109,7 @@ impl Method {
             ("LeaseService", "List") => Self::List,
             ("LeaseService", "Watch") => Self::Watch,
             ("LeaseService", "Session") => Self::Session,
+            ("StoreAdminService", "Usage") => Self::Usage,
             ("StoreService", "Write") => Self::Write,
             ("StoreService", "WriteStream") => Self::WriteStream,
             ("StoreService", "WriteBatch") => Self::WriteBatch,
@@ -142,6 +144,9 @@ impl Method {
             Self::Get => map_messages(data, |it: lease::GetRequest| inspect(it.resource)),
             Self::List => {
                 map_messages(data, |it: lease::ListRequest| needs(Requirement::Prefix(it.prefix)))
+            }
+            Self::Usage => {
+                map_messages(data, |it: store::UsageRequest| needs(Requirement::Prefix(it.prefix)))
             }
             Self::Watch => map_messages(data, |it: lease::WatchRequest| match it.exact {
                 true => inspect(it.prefix),
@@ -194,19 +199,13 @@ impl Method {
             Self::Renew => map_messages(data, |it| message(Message::Renewed(it))),
             Self::Release => map_messages(data, |it| message(Message::Released(it))),
             Self::List => map_messages(data, |it: lease::ListResponse| {
-                let mut reply =
-                    response_revealing(it.resources.iter().map(|state| state.resource.clone()));
-                let owned = it.resources.into_iter().filter(|state| !state.principal.is_empty());
-                reply
-                    .needs
-                    .extend(owned.map(|state| Requirement::Resource("force", state.resource)));
-                reply
+                response_with_owners(it.resources.into_iter().map(|it| (it.resource, it.principal)))
             }),
             Self::Watch => map_messages(data, |it: lease::WatchResponse| {
-                response_revealing(it.events.into_iter().map(|event| event.resource))
+                response_with_owners(it.events.into_iter().map(|it| (it.resource, it.principal)))
             }),
             Self::History => map_messages(data, |it: admin::HistoryResponse| {
-                response_revealing(it.claims.into_iter().map(|claim| claim.resource))
+                response_with_owners(it.claims.into_iter().map(|it| (it.resource, it.principal)))
             }),
             Self::Session => map_messages(data, |it: lease::SessionResponse| ResponseSummary {
                 attempt: it.attempt,
@@ -330,6 +329,15 @@ fn batch_item(mut batch: lease::BatchResponse) -> ResponseSummary {
         (Some(Acquired::Failed(it)), _) | (_, Some(Cancelled::Failed(it))) => failed(it.reason),
         _ => ResponseSummary::default(),
     }
+}
+
+/// A response with resources and the principals of their claims. A principal needs `force`.
+fn response_with_owners(claims: impl Iterator<Item = (String, String)>) -> ResponseSummary {
+    let claims = Vec::from_iter(claims);
+    let mut reply = response_revealing(claims.iter().map(|(resource, _)| resource.clone()));
+    let owned = claims.into_iter().filter(|(_, principal)| !principal.is_empty());
+    reply.needs.extend(owned.map(|(resource, _)| Requirement::Resource("force", resource)));
+    reply
 }
 
 fn message(message: Message) -> ResponseSummary {
