@@ -4,6 +4,7 @@
 //! * [`Quota`]: limits concurrent use by refusing new requests. A [`Pool`] evicts old permits
 //!   instead.
 //! * [`FairQueue`]: bounds queued work and serves it round-robin. [`FairSemaphore`] is built on it.
+//! * [`FairLog`]: bounds the records of past events, and drops those of the busiest caller.
 //! * [`Rate`]: limits requests per second.
 //!
 //! Each primitive counts per [`Caller`](leasehold_types::Caller), and its errors name the limit. To
@@ -12,6 +13,7 @@
 //! Not in this crate: the limits of the replicated state, such as `claims_max`. They are settings
 //! of `leasehold-core`, because all nodes must apply the same ones.
 
+mod fair_log;
 mod fair_queue;
 mod fair_semaphore;
 mod limit;
@@ -20,6 +22,7 @@ mod quota;
 mod rate;
 pub mod table;
 
+pub use fair_log::{CallerLog, FairLog, LogRecord};
 pub use fair_queue::{FairQueue, TURN_BYTES};
 pub use fair_semaphore::{FairSemaphore, Permit};
 pub use limit::Limit;

@@ -45,13 +45,13 @@ def mutation(kind: str, key: str, size: int = 0) -> dict:
 class SharedCluster(Cluster):
     """One node and a store. Its CLI is the operator's. `sections` are added to the access file."""
 
-    def __init__(self, directory: Path, sections: str, tls: str = "", has_store: bool = True) -> None:
+    def __init__(self, directory: Path, sections: str, tls: str = "", has_store: bool = True, limits: str = "") -> None:
         self.certs, self.access = directory / "certs", directory / "access.toml"
         run(LEASEHOLD, "certs", self.certs, "--host=127.0.0.1", "--client=operator")
         self.set_access(sections)
         files = f'certificate = "{self.certs}/server.pem"\nkey = "{self.certs}/server.key"\nca = "{self.certs}/ca.pem"'
         self.security = f'access = "{self.access}"\n[tls]\n{files}\nrequire_client_certificate = false\n{tls}\n'
-        super().__init__(directory, settings=self.security, size=1)
+        super().__init__(directory, settings=f"{self.security}[limits]\n{limits}\n", size=1)
         self.id = self.rows("status")[-1]["cluster_id"]
         if has_store:
             self.start_store(self.new_store())

@@ -174,3 +174,24 @@ def test_the_service_accounts_of_a_namespace_have_one_share_of_the_claims(cluste
         outcomes.append(outcome(member.try_acquire(f"{JOB}-{number}")))
     assert outcomes == [OK] * 16 + ["TOO_MANY_CLAIMS"] * 16
     cluster.member(issuer.token("search")).acquire("apps/search/job")
+
+
+def test_a_busy_team_does_not_displace_the_history_of_another(directory, issuer):
+    cluster = SharedCluster(directory, issuer.section(), limits="history_records_max = 20")
+    cluster.wait_until_accepted(issuer.token())
+
+    def end_leases_and_write_late(team, leases, writes):
+        member = cluster.member(issuer.token(team))
+        for _ in range(leases):
+            lease = member.acquire(f"apps/{team}/job")
+            assert outcome(member.call(f"{LEASES}/Release", resource=lease["resource"], token=lease["token"])) == OK
+        for number in range(writes):
+            assert member.write(lease | {"token": number + 1}) == "BELOW_FLOOR"
+
+    end_leases_and_write_late("billing", 3, 2)
+    (before,) = cluster.rows("history", JOB)
+    end_leases_and_write_late("search", 30, 1_010)
+    (quiet,), (busy,) = (cluster.rows("history", f"apps/{team}/job", "--limit=100") for team in ("billing", "search"))
+    assert [(len(it["claims"]), len(it["refusals"])) for it in (quiet, busy)] == [(3, 2), (17, 998)]
+    assert quiet["since_ms"] <= before["claims"][0]["since_ms"] < busy["since_ms"]
+    assert quiet["refusals_since_ms"] < before["refusals"][0]["time_ms"] < busy["refusals_since_ms"]

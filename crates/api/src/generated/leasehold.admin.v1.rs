@@ -1685,7 +1685,7 @@ pub struct HistoryResponse {
     /// The revocations and forced releases that were sent to this node.
     #[prost(message, repeated, tag = "10")]
     pub forced_releases: ::prost::alloc::vec::Vec<ForcedRelease>,
-    /// Only from a store: the stale tokens that it has refused, oldest first. It keeps the last 1,000 since its start.
+    /// Only from a store: the stale tokens that it has refused, oldest first. It keeps up to 1,000 since its start.
     #[prost(message, repeated, tag = "11")]
     pub refusals: ::prost::alloc::vec::Vec<StaleRefusal>,
     /// Whether the server is a store rather than a node.

@@ -7,6 +7,7 @@
 use leasehold_api::kind_from_wire;
 use leasehold_api::pb::admin::v1 as pb;
 use leasehold_disk::{Disk, DiskFault, read_items, replace_items};
+use leasehold_limits::FairLog;
 use leasehold_types::{BadField, FencingToken, LeaseTime, Revision};
 use prost::Message;
 
@@ -37,7 +38,7 @@ impl History {
     pub(crate) fn save(&self, disk: &dyn Disk, incarnation: u64) -> Result<(), DiskFault> {
         let view = self.view();
         let (state, labels) = (&view.state, self.monitor.prefixes.labels());
-        let mut records: Vec<_> = state.rings.iter().flat_map(|ring| &ring.records).collect();
+        let mut records: Vec<_> = state.rings.iter().flat_map(FairLog::iter).collect();
         // Sorts the records of all resource groups together, because the groups may be configured
         // differently after a restart.
         records.sort_by_key(|record| record.ended);
@@ -60,7 +61,8 @@ impl History {
         for range in &mut calendar {
             (range.offset_ms, range.opened_ms) = (range.offset_ms + view.step_ms, 0);
         }
-        let dropped = state.rings.chunks(2).map(|two| two[0].dropped.1.max(two[1].dropped.1).0);
+        let dropped_ms = |ring: &FairLog<Record>| ring.complete_after_ms("");
+        let dropped = state.rings.chunks(2).map(|two| dropped_ms(&two[0]).max(dropped_ms(&two[1])));
         let dropped = labels.map(str::to_owned).zip(dropped).collect();
         let saved =
             FileHeader { incarnation, revision: state.reached.0.0, calendar, history, dropped };
@@ -83,13 +85,13 @@ impl History {
         let is_same = self.monitor.prefixes.labels().all(|it| saved.dropped.contains_key(it))
             && saved.dropped.len() == state.rings.len() / 2;
         for (two, label) in state.rings.chunks_mut(2).zip(self.monitor.prefixes.labels()) {
-            two[0].dropped.1 = LeaseTime(if is_same { saved.dropped[label] } else { latest });
+            two[0].mark_incomplete(if is_same { saved.dropped[label] } else { latest });
         }
         let read = items.try_for_each(|item| {
             self.add(state, record(&pb::ClaimRecord::decode(&item?[..])?)?);
             Ok::<_, Box<dyn std::error::Error>>(())
         });
-        read.inspect_err(|_| state.rings.iter_mut().for_each(|ring| ring.records.clear()))?;
+        read.inspect_err(|_| state.rings.iter_mut().for_each(FairLog::clear))?;
         state.reached = (Revision(saved.revision), LeaseTime(history.until_ms));
         state.slow = history.slow.into();
         (state.calendar.0, state.forced) = (saved.calendar.into(), history.forced_releases.into());

@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use leasehold_api::pb::admin::v1::{self as pb, ClaimState};
 use leasehold_host::{INCIDENT, Monitor};
+use leasehold_limits::{FairLog, LogRecord};
 use leasehold_raft::{AppliedBatch, Change, Member};
 use leasehold_types::{
     EndReason, Event, EventKind, FencingToken, LeaseKind, LeaseTime, RequestId, Revision,
@@ -96,20 +97,25 @@ pub(crate) fn end_of_lease(event: &Event) -> Option<(FencingToken, ClaimState)> 
     Some((token, state))
 }
 
-/// A bounded queue of records, oldest first.
-#[derive(Debug, Default)]
-struct Ring {
-    records: VecDeque<Record>,
-    records_max: usize,
-    /// The number of dropped records, and the end time of the last one.
-    dropped: (usize, LeaseTime),
+impl LogRecord for Record {
+    fn principal(&self) -> &str {
+        self.names.principal()
+    }
+
+    fn resource(&self) -> &str {
+        self.names.resource()
+    }
+
+    fn time_ms(&self) -> u64 {
+        self.ended.0
+    }
 }
 
 #[derive(Debug, Default)]
 struct State {
     calendar: Calendar,
     /// Two rings per resource group: one for released leases, and one for all others.
-    rings: Vec<Ring>,
+    rings: Vec<FairLog<Record>>,
     /// The revision and lease time up to which the history is complete, except for the ranges in
     /// `missing`.
     reached: (Revision, LeaseTime),
@@ -148,8 +154,7 @@ impl History {
         let epoch_ms = started_ms as i64 - monitor.clock.read().boot.as_millis() as i64;
         let sizes = [records_max, records_max.div_ceil(LOST_LEASES_DIVISOR)]
             .map(|all| all.div_ceil(groups));
-        let rings = sizes.repeat(groups).into_iter();
-        let rings = rings.map(|records_max| Ring { records_max, ..Ring::default() }).collect();
+        let rings = sizes.repeat(groups).into_iter().map(FairLog::new).collect();
         let downtimes = [pb::Gap { from_ms: 0, to_ms: u64::MAX, leases_missing: false }].into();
         let state = Mutex::new(State { rings, downtimes, ..State::default() });
         Self { monitor, epoch_ms, started_ms, state }
@@ -240,14 +245,7 @@ impl History {
     #[inline]
     fn add(&self, state: &mut State, record: Record) {
         let group = self.monitor.prefixes.group_of(record.names.resource());
-        let ring = &mut state.rings[2 * group + usize::from(record.is_incident())];
-        ring.records.push_back(record);
-        if ring.records.len() > ring.records_max
-            && let Some(oldest) = ring.records.pop_front()
-        {
-            ring.dropped = (ring.dropped.0 + 1, oldest.ended);
-            ring.records.shrink_to(ring.records_max + 1);
-        }
+        state.rings[2 * group + usize::from(record.is_incident())].push(record);
     }
 
     /// Records a gap: this node will never receive the missing events up to this revision.

@@ -1,8 +1,10 @@
 //! Answers a History call from the records.
 
 use leasehold_api::pb::admin::v1::{self as pb, HistoryRequest};
+use leasehold_limits::CallerLog;
+use leasehold_types::LeaseTime;
 
-use super::{History, Ring};
+use super::{History, Record};
 
 /// A search yields to the scheduler after this many records, which take about 50 µs.
 const RECORDS_PER_TURN: usize = 1_024;
@@ -13,7 +15,8 @@ impl History {
     pub(crate) fn coverage(&self, request: &HistoryRequest) -> pb::HistoryResponse {
         let view = self.view();
         let state = &view.state;
-        let dropped = self.rings_for(request).map(|ring| state.rings[ring].dropped.1);
+        let dropped = self.rings_for(request).map(|ring| &state.rings[ring]);
+        let dropped = dropped.map(|ring| LeaseTime(ring.complete_after_ms(&request.prefix)));
         // A history that begins with a snapshot does not cover earlier events.
         let first = state.missing.front().filter(|(from, _)| from.0 == 0).map(|(_, to)| *to);
         let since_ms = view.time_of(dropped.chain(first).max().unwrap_or_default());
@@ -58,16 +61,31 @@ impl History {
     ) {
         let limit = request.limit as usize;
         let mut found = [Vec::new(), Vec::new()];
-        for ring in self.rings_for(request).collect::<Vec<_>>() {
+        let mut left_out = None;
+        let mut keep_newest = |list: &mut Vec<Record>| {
+            list.sort_by_key(|record| std::cmp::Reverse((record.ended, record.token)));
+            left_out = left_out.max(list.drain(limit.min(list.len())..).next().map(|it| it.ended));
+        };
+        let callers = self.rings_for(request).flat_map(|ring| {
+            Vec::from_iter(self.state.lock().rings[ring].callers().map(|caller| (ring, caller)))
+        });
+        for (ring, caller) in callers.collect::<Vec<_>>() {
+            if found[ring % 2].len() > 2 * limit {
+                keep_newest(&mut found[ring % 2]);
+            }
             // The search runs from newest to oldest, and resumes before record number `next`.
             let (mut next, mut room) = (usize::MAX, limit + 1);
             while next > 0 {
                 {
                     let view = self.view();
-                    let Ring { records, dropped, .. } = &view.state.rings[ring];
+                    let Some(CallerLog { records, dropped, .. }) =
+                        view.state.rings[ring].of(&caller)
+                    else {
+                        break;
+                    };
                     let first =
                         records.partition_point(|it| view.time_of(it.ended) < request.from_ms);
-                    let end = next.saturating_sub(dropped.0).min(records.len()).max(first);
+                    let end = next.saturating_sub(*dropped).min(records.len()).max(first);
                     let start = end.saturating_sub(RECORDS_PER_TURN).max(first);
                     let matches = records.range(start..end).rev().filter(|record| {
                         request.covers(record.names.resource())
@@ -77,18 +95,16 @@ impl History {
                     let matches: Vec<_> = matches.take(room).cloned().collect();
                     room -= matches.len();
                     found[ring % 2].extend(matches);
-                    next = if start == first || room == 0 { 0 } else { dropped.0 + start };
+                    next = if start == first || room == 0 { 0 } else { dropped + start };
                 }
                 tokio::task::yield_now().await;
             }
         }
         let view = self.view();
-        for list in &mut found {
-            list.sort_by_key(|record| std::cmp::Reverse((record.ended, record.token)));
-            if let Some(left_out) = list.drain(limit.min(list.len())..).next() {
-                answer.more_leases = true;
-                answer.since_ms = answer.since_ms.max(view.time_of(left_out.ended));
-            }
+        found.iter_mut().for_each(keep_newest);
+        if let Some(ended) = left_out {
+            answer.more_leases = true;
+            answer.since_ms = answer.since_ms.max(view.time_of(ended));
         }
         let mut found = found.concat();
         found.sort_by_key(|record| (record.granted, record.token));

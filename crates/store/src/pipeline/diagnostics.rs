@@ -1,13 +1,12 @@
 //! Observability of a store: metrics, readiness and diagnostics calls.
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
 use leasehold_access::rpcs;
 use leasehold_api::Problem;
 use leasehold_api::pb::admin::v1 as pb;
 use leasehold_host::{Context, Daemon, INCIDENT, Protection, Scrape, Timer};
-use leasehold_limits::Limit;
+use leasehold_limits::{FairLog, Limit, LogRecord};
 use leasehold_types::{BadField, Source, StoreRefusal, resource_of_slot};
 use tokio::sync::oneshot;
 
@@ -15,20 +14,41 @@ use super::{Answer, Call, Operation, Pipeline};
 
 /// The maximum number of refusals in the history.
 const REFUSALS_MAX: usize = 1_000;
-/// Refusals of the same token are deduplicated within this many recent records, so that a retrying
-/// client does not evict other records from the history.
+/// Refusals of the same token are deduplicated within this many recent records of a caller, so that
+/// a retrying client does not evict its other records from the history.
 const DEDUPLICATION_WINDOW: usize = 32;
 /// How long a probe waits for the disk or the database.
 const PROBE_MAX: Duration = Duration::from_secs(2);
 
 /// The requests that were refused because their leases had been lost.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct StaleRefusals {
     /// The number of refusals per resource group.
     pub(super) counts: Vec<u64>,
-    recent: VecDeque<pb::StaleRefusal>,
-    /// The time of the last refusal that was dropped from the history.
-    dropped_ms: u64,
+    recent: FairLog<Refusal>,
+}
+
+impl StaleRefusals {
+    pub(super) fn new(groups: usize) -> Self {
+        Self { counts: vec![0; groups], recent: FairLog::new(REFUSALS_MAX) }
+    }
+}
+
+#[derive(Debug)]
+struct Refusal(pb::StaleRefusal);
+
+impl LogRecord for Refusal {
+    fn principal(&self) -> &str {
+        &self.0.principal
+    }
+
+    fn resource(&self) -> &str {
+        &self.0.resource
+    }
+
+    fn time_ms(&self) -> u64 {
+        self.0.time_ms
+    }
 }
 
 impl Pipeline {
@@ -46,14 +66,14 @@ impl Pipeline {
         else {
             return;
         };
-        let StaleRefusals { counts, recent, dropped_ms } = &mut *self.stale.lock();
+        let StaleRefusals { counts, recent } = &mut *self.stale.lock();
         counts[self.monitor.prefixes.group_of(&resource)] += 1;
-        let mut last = recent.iter_mut().rev().take(DEDUPLICATION_WINDOW);
         let is_same = |it: &&mut pb::StaleRefusal| {
             (it.token, it.is_write) == (token, is_write) && it.resource == resource
         };
         let (principal, address) = context.identity();
-        if let Some(earlier) = last.find(is_same) {
+        let last = recent.latest_mut(context.call.principal.as_str()).take(DEDUPLICATION_WINDOW);
+        if let Some(earlier) = last.map(|it| &mut it.0).find(is_same) {
             (earlier.count, earlier.mark) = (earlier.count + 1, mark);
             return tracing::info!(
                 target: "audit", %principal, address, %resource, token,
@@ -66,18 +86,9 @@ impl Pipeline {
         );
         let (principal, count) = (principal.to_string(), 1);
         let time_ms = self.monitor.clock.wall_clock_ms();
-        recent.push_back(pb::StaleRefusal {
-            resource,
-            token,
-            mark,
-            principal,
-            time_ms,
-            count,
-            is_write,
-        });
-        if recent.len() > REFUSALS_MAX {
-            *dropped_ms = recent.pop_front().map_or(0, |oldest| oldest.time_ms);
-        }
+        let refusal =
+            pb::StaleRefusal { resource, token, mark, principal, time_ms, count, is_write };
+        recent.push(Refusal(refusal));
     }
 
     /// Runs work of the engine on the store's own runtime, because a connection to the database is
@@ -248,11 +259,17 @@ impl Operation for pb::HistoryRequest {
         // Ignores `to_ms`, because a stale write is refused only after its lease has ended.
         let is_asked =
             |it: &&pb::StaleRefusal| it.time_ms >= self.from_ms && self.covers(&it.resource);
+        let mut refusals =
+            Vec::from_iter(stale.recent.iter().map(|it| &it.0).filter(is_asked).cloned());
+        refusals.sort_by_key(|it| it.time_ms);
         Ok(pb::HistoryResponse {
             now_ms,
             is_store: true,
-            since_ms: stale.dropped_ms.max(pipeline.monitor.started_ms()),
-            refusals: stale.recent.iter().filter(is_asked).cloned().collect(),
+            since_ms: stale
+                .recent
+                .complete_after_ms(&self.prefix)
+                .max(pipeline.monitor.started_ms()),
+            refusals,
             ..Default::default()
         })
     }

@@ -129,8 +129,7 @@ impl Pipeline {
         protection: Protection,
         monitor: Arc<Monitor>,
     ) -> Arc<Self> {
-        let mut stale = StaleRefusals::default();
-        stale.counts = monitor.prefixes.labels().map(|_| 0).collect();
+        let stale = StaleRefusals::new(monitor.prefixes.labels().count());
         let is_real = matches!(store.execution, Execution::Threads);
         let pipeline = Arc::new(Self {
             runtime: tokio::runtime::Handle::try_current().ok().filter(|_| is_real),
