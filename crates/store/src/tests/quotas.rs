@@ -60,6 +60,26 @@ async fn concurrent_writes_fill_a_quota_exactly_and_leave_other_prefixes_alone()
 }
 
 #[tokio::test]
+async fn a_write_near_its_quota_waits_for_the_outcome_of_the_writes_in_flight() {
+    let (metered, value) = (Metered::new(&[("a/", 100)]), "v".repeat(32));
+    for (is_applied, refused) in [(false, None), (true, Some("a/".to_owned()))] {
+        assert_eq!(metered.write(write("a/1", 1, 0, [delete("2")])).await, None);
+        let Request::Write(first, confirmation, _) = write("a/1", 1, 0, [put("1", &value)]) else {
+            unreachable!("a write")
+        };
+        let quotas = metered.rules.quotas_of("a/1");
+        let allowance = metered.meter.reserve(Source::NODE, &first, &quotas).await.unwrap();
+        let mut second = Box::pin(metered.write(write("a/1", 1, 0, [put("2", &value)])));
+        let early = tokio::time::timeout(std::time::Duration::from_millis(200), &mut second).await;
+        assert!(early.is_err(), "it was decided too early: {early:?}");
+        if let Some(first) = is_applied.then_some(Request::Write(first, confirmation, allowance)) {
+            metered.store.apply(Source::NODE, first).await.unwrap();
+        }
+        assert_eq!(second.await, refused);
+    }
+}
+
+#[tokio::test]
 async fn the_retry_of_the_write_that_has_filled_a_quota_gets_its_first_response() {
     let (metered, value) = (Metered::new(&[("a/", 100)]), "v".repeat(32));
     for _ in 0..2 {
