@@ -1,4 +1,4 @@
-//! A bounded log of past events, in which a busy caller displaces only its own records.
+//! A bounded log of past events, in which a busy caller does not displace the quiet ones.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -4,11 +4,13 @@
 //! * [`Quota`]: limits concurrent use by refusing new requests. A [`Pool`] evicts old permits
 //!   instead.
 //! * [`FairQueue`]: bounds queued work and serves it round-robin. [`FairSemaphore`] is built on it.
-//! * [`FairLog`]: bounds the records of past events, and drops those of the busiest caller.
 //! * [`Rate`]: limits requests per second.
 //!
 //! Each primitive counts per [`Caller`](leasehold_types::Caller), and its errors name the limit. To
 //! add a limit, add a row to the table and pass it to a primitive.
+//!
+//! [`FairLog`] bounds the records of past events. It counts per principal or team, and refuses
+//! nothing.
 //!
 //! Not in this crate: the limits of the replicated state, such as `claims_max`. They are settings
 //! of `leasehold-core`, because all nodes must apply the same ones.

@@ -3,7 +3,7 @@
 use leasehold_clock::{Clock, Reading};
 use leasehold_disk::{DiskId, MachineDisk};
 use leasehold_host::{DaemonKind, MetricsSection};
-use leasehold_types::{Address, EventDetails, Holder, Name, ResourceName};
+use leasehold_types::{Address, EventDetails, Holder, Name, PrincipalName, ResourceName};
 
 use super::*;
 
@@ -28,6 +28,10 @@ fn resource(token: u64) -> &'static str {
 
 /// The lease with token `n` ends at lease time `n`, after 5 ms.
 fn end_of(n: u64) -> Change {
+    end_by(n, "")
+}
+
+fn end_by(n: u64, principal: &str) -> Change {
     let why = if n.is_multiple_of(101) { EndReason::Expired } else { EndReason::Released };
     let (revision, at) = (Revision(n), LeaseTime(n));
     let events = vec![Event {
@@ -37,7 +41,7 @@ fn end_of(n: u64) -> Change {
         holder: Holder::new("h").unwrap(),
         request: RequestId::HIDDEN,
         kind: EventKind::Ended { token: FencingToken::new(n), why },
-        principal: Default::default(),
+        principal: PrincipalName::new(principal).unwrap(),
         lease_kind: Default::default(),
         note: Default::default(),
         slot: None,
@@ -121,4 +125,35 @@ async fn a_query_is_complete_for_the_time_it_covers_even_after_a_clock_step_and_
     restarted.on_change(&end_of(3_000), None);
     restarted.on_change(&after_gap, Some(revision));
     check(&restarted, 5_000_000).await;
+}
+
+#[tokio::test]
+async fn a_search_merges_the_newest_leases_of_all_callers_also_after_a_restart() {
+    let clock = Arc::new(ManualClock(Mutex::new((1_000_000, 0))));
+    let monitor = Monitor::new(DaemonKind::Node, Default::default(), clock.clone());
+    let history = History::new(monitor.clone(), 50);
+    for token in 1..=100 {
+        clock.0.lock().1 = token;
+        let principal = if token <= 30 { format!("cn:{}", token % 6) } else { "cn:busy".into() };
+        history.on_change(&end_by(token, &principal), None);
+    }
+    let directory = tempfile::tempdir().unwrap();
+    let disk = MachineDisk::open(directory.path()).unwrap();
+    history.save(&disk, 1).unwrap();
+    let restarted = History::new(monitor, 50);
+    restarted.load(&disk, 2).unwrap();
+    for history in [history, restarted] {
+        // The busy caller has dropped its leases up to token 80.
+        for (to, limit, due, since, more) in [
+            (100, 100, Vec::from_iter((1..=30).chain(81..=100)), 80, false),
+            (100, 3, vec![98, 99, 100], 97, true),
+            (25, 3, vec![28, 29, 30], 80, true),
+        ] {
+            let request = pb::HistoryRequest { to_ms: 1_000_000 + to, limit, ..Default::default() };
+            let mut answer = history.coverage(&request);
+            history.search(&request, |_| true, &mut answer).await;
+            assert_eq!(Vec::from_iter(answer.claims.iter().map(|it| it.token)), due);
+            assert_eq!((answer.since_ms - 1_000_000, answer.more_leases), (since, more));
+        }
+    }
 }

@@ -72,8 +72,11 @@ async fn a_write_near_its_quota_waits_for_the_outcome_of_the_writes_in_flight() 
         let mut second = Box::pin(metered.write(write("a/1", 1, 0, [put("2", &value)])));
         let early = tokio::time::timeout(std::time::Duration::from_millis(200), &mut second).await;
         assert!(early.is_err(), "it was decided too early: {early:?}");
-        if let Some(first) = is_applied.then_some(Request::Write(first, confirmation, allowance)) {
+        let first = Request::Write(first, confirmation, allowance);
+        if is_applied {
             metered.store.apply(Source::NODE, first).await.unwrap();
+        } else {
+            drop(first);
         }
         assert_eq!(second.await, refused);
     }
