@@ -2,23 +2,23 @@
 
 use std::collections::BTreeSet;
 
+use futures_util::{StreamExt, TryStreamExt, stream};
 use leasehold_admin::{Admin, Error};
 use leasehold_client::{Client, ClientConfig, ResourceStatus};
-use leasehold_types::{ClaimAnswer, ClaimState, FencingToken, Holder, split_slot};
+use leasehold_types::{ClaimAnswer, ClaimState, FencingToken, Holder, Revision, split_slot};
 
 use crate::exit::{Failure, LEASE_LOST};
 
 /// The reason in the node's log.
 const REASON: &str = "a test";
+const CONCURRENT_CALLS: usize = 32;
 
 /// Revokes each lease of a resource, or the lease of one slot. Does not wait for their end.
 pub(super) async fn revoke(config: &ClientConfig, name: &str) -> Result<(), Failure> {
-    let (client, admin) = (Client::new(config.clone())?, Admin::new(config.clone()));
+    let client = Client::new(config.clone())?;
     let parts = complete(&client, client.get(name).await?).await?;
-    for token in BTreeSet::from_iter(parts.iter().flat_map(leases).map(|(_, token)| token)) {
-        allow_ended(admin.revoke(split_slot(name).0, token, REASON).await)?;
-    }
-    Ok(())
+    let revoke = async |admin: &Admin, token| admin.revoke(split_slot(name).0, token, REASON).await;
+    for_each_token(config, parts.iter().flat_map(leases), revoke).await
 }
 
 /// One step of a take-over: ends the leases and lock-delays of a resource or slot, except those of
@@ -49,12 +49,10 @@ pub(super) async fn end_others(
     // A rival that finds a free slot never queues.
     let needs_slot = slots > 0 && held().all(|(holder, _)| holder.as_str() != rival);
     if is_queued || needs_slot {
-        let admin = Admin::new(config.clone());
         let delays = parts.iter().flat_map(|it| &it.lock_delays).map(|it| (&it.holder, it.token));
         let others = held().chain(delays).filter(|(holder, _)| holder.as_str() != rival);
-        for token in BTreeSet::from_iter(others.map(|(_, token)| token)) {
-            force_release(&admin, resource, token).await?;
-        }
+        let end = async |admin: &Admin, token| force_release(admin, resource, token).await;
+        for_each_token(config, others, end).await?;
     }
     let slot_name = slot.map(|slot| format!("{resource}#{slot}")).unwrap_or_default();
     Ok([resource.to_owned(), slots.to_string(), slot_name])
@@ -67,27 +65,32 @@ async fn complete(client: &Client, status: ResourceStatus) -> Result<Vec<Resourc
     let Some(map) = status.slot_map.as_ref().filter(|_| is_truncated) else {
         return Ok(vec![status]);
     };
-    let mut slots = Vec::new();
-    for slot in 0..map.slots {
-        slots.push(client.get(&format!("{}#{slot}", status.resource)).await?);
-    }
-    Ok(slots)
+    let get = async |slot| client.get(&format!("{}#{slot}", status.resource)).await;
+    Ok(stream::iter(0..map.slots).map(get).buffered(CONCURRENT_CALLS).try_collect().await?)
 }
 
-async fn force_release(admin: &Admin, resource: &str, token: FencingToken) -> Result<(), Failure> {
-    allow_ended(match admin.force_release(resource, token, REASON, true).await {
+/// Runs `call` once for each token of these leases. The calls share a connection and their commits.
+async fn for_each_token<T>(
+    config: &ClientConfig,
+    leases: impl Iterator<Item = (&Holder, FencingToken)>,
+    call: impl AsyncFn(&Admin, FencingToken) -> Result<T, Error>,
+) -> Result<(), Failure> {
+    let admin = Admin::new(config.clone()).with_one_client()?;
+    let tokens = stream::iter(BTreeSet::from_iter(leases.map(|(_, token)| token))).map(Ok);
+    let call = async |token| match call(&admin, token).await.map_err(Failure::from) {
+        Err(failure) if failure.code != LEASE_LOST => Err(failure),
+        // A lease can end by itself after its token was read.
+        _ => Ok(()),
+    };
+    tokens.try_for_each_concurrent(CONCURRENT_CALLS, call).await
+}
+
+async fn force_release(admin: &Admin, name: &str, token: FencingToken) -> Result<Revision, Error> {
+    match admin.force_release(name, token, REASON, true).await {
         // `work_stopped` is refused while shared leases and a lock-delay have the same token. So
         // this step ends the leases, and the next step ends their lock-delays.
-        Err(Error::Failed(_)) => admin.force_release(resource, token, REASON, false).await,
+        Err(Error::Failed(_)) => admin.force_release(name, token, REASON, false).await,
         result => result,
-    })
-}
-
-/// A lease can end by itself after its token was read. That is no failure.
-fn allow_ended<T>(result: Result<T, Error>) -> Result<(), Failure> {
-    match result.map_err(Failure::from) {
-        Err(failure) if failure.code != LEASE_LOST => Err(failure),
-        _ => Ok(()),
     }
 }
 
