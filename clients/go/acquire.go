@@ -337,6 +337,7 @@ func (c *Client) claim(
 		}
 	}
 	failure := detailsOf(err)
+	claim.wasRefused = failure.Is(ErrHeld)
 	if failure.Reason == "ENDED" {
 		c.recordEnd(claim, failure)
 	}

@@ -114,7 +114,7 @@ type cancellation struct {
 type cancelResult struct {
 	hadEnded bool
 	wasLive  bool
-	// wasNotHeld is true if this Cancel has definitely ended no lease.
+	// wasNotHeld is true if the claim was waiting, or was refused and never granted.
 	wasNotHeld bool
 }
 
@@ -177,7 +177,7 @@ func (c *Client) tryCancel(pending *cancellation, limit time.Duration, seat *sea
 	isOnlyAttempt := cancel.unsettled == 1
 	return cancelResult{
 		hadEnded:   isOnlyAttempt || c.wasEndedByOthers(pending.request.RequestID, deadline),
-		wasNotHeld: isOnlyAttempt && pending.claim.token == 0 && pending.err == nil,
+		wasNotHeld: isOnlyAttempt && pending.claim.wasRefused && pending.err == nil,
 	}, nil
 }
 

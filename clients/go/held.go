@@ -23,7 +23,7 @@ type resourceRecord struct {
 	users   int
 	leases  map[*Lease]struct{}
 	cancels map[*cancellation]struct{}
-	frees   uint64 // the number of ended Cancels that may have freed the resource
+	frees   uint64 // the number of ended Cancels whose claims may have held the resource
 	latest  uint64 // the token of the client's latest exclusive lease
 }
 
@@ -77,10 +77,11 @@ func (c *Client) recordCancelEnd(ended *cancellation, result cancelResult) {
 	defer c.mu.Unlock()
 	claim := ended.claim
 	record := c.resources[claim.resource]
-	if !result.wasNotHeld {
+	wasInTime := result.wasLive || claim.livesUntil.Remaining(clock.Now()) > 0
+	// A claim that has expired before its Cancel arrived may have held the resource until then.
+	if !result.wasNotHeld || !wasInTime {
 		record.frees++
 	}
-	wasInTime := result.wasLive || claim.livesUntil.Remaining(clock.Now()) > 0
 	switch hasSkippedDelay := wasInTime && ended.request.WorkStopped; {
 	case claim.token != 0 && claim.token < record.latest:
 	case !ended.isConfirmed:

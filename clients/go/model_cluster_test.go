@@ -166,6 +166,9 @@ func (m *model) send(r *message) {
 	} else if r.method == "Cancel" && m.claims[r.body.RequestID] == nil {
 		r.answerNow(jsonResponse(http.StatusOK, object{})) // A try-lock has reached its deadline.
 		return
+	} else if r.method == "Renew" && m.claims[r.body.RequestIDs[0]] == nil {
+		r.answerNow(jsonResponse(http.StatusOK, object{})) // The client asks why the claim of that try-lock has ended.
+		return
 	}
 	r.network, r.sentAt, r.dueAt, r.sentTime = m.network, m.now(), m.now(), time.Now()
 	r.suspended, r.longSuspended, r.variant = m.suspended, m.longSuspended, m.random.IntN(3)

@@ -56,6 +56,21 @@ func (m *model) tryLockAfterLostCancel(h *holder) {
 	m.setNetwork(healthy)
 }
 
+// tryLockBeforeUnusedGrantExpires lets a grant expire between the refusal of a try-lock and the grant's own Cancel.
+func (m *model) tryLockBeforeUnusedGrantExpires(*holder) {
+	m.setNetwork(resets)
+	m.acquire()
+	m.settle()
+	h := m.holders[len(m.holders)-1]
+	m.setNetwork(leaderless)
+	m.cancelContext(h)
+	m.settle()
+	m.tryLock(h)
+	m.settle()
+	m.setNetwork(healthy)
+	m.suspend(h.options.TTL)
+}
+
 func (m *model) answerTryLock(r *message) {
 	reason := "FREE"
 	if c := m.holderOf(r).claim; m.isLive(c) {

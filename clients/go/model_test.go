@@ -76,6 +76,7 @@ var events = []struct {
 	{2, (*model).writeTogether},
 	{6, (*model).tryLock},
 	{2, (*model).tryLockAfterLostCancel},
+	{1, (*model).tryLockBeforeUnusedGrantExpires},
 	{2, func(m *model, h *holder) { m.useStore(h); m.settle(); m.tryLock(h) }},
 }
 

@@ -323,6 +323,41 @@ func TestACancelThatWasGivenUpIsRepeatedBeforeAResourceReadsAsHeld(t *testing.T)
 	})
 }
 
+func TestAnUnusedGrantThatEndsBeforeItsCancelArrivesDoesNotReadAsHeld(t *testing.T) {
+	for _, c := range []struct {
+		ttl       time.Duration // The grant ends after 2 s: it expires, or an operator ends it.
+		isRefused bool          // whether the grant is that of a delayed attempt, after a refusal
+	}{{2 * time.Second, false}, {time.Hour, false}, {2 * time.Second, true}} {
+		inFakeTime(t, func(t *testing.T) {
+			var acquires atomic.Int64
+			ctx, giveUp := context.WithCancel(t.Context())
+			expiry := time.Now().Add(2 * time.Second)
+			client := connectTo(t, leasehold.Config{}, script(func(_ int, method string, _ *http.Request) (*http.Response, error) {
+				switch {
+				case method == "Acquire" && acquires.Add(1) == 1:
+					if !c.isRefused {
+						giveUp()
+					}
+					return nil, io.ErrUnexpectedEOF
+				case method == "Acquire" && time.Now().Before(expiry):
+					return jsonResponse(http.StatusConflict, object{"reason": "HELD", "metadata": notApplied}), nil
+				case method == "Cancel" && time.Now().Before(expiry):
+					return jsonResponse(http.StatusServiceUnavailable, object{"reason": "NO_LEADER", "metadata": notApplied}), nil
+				case method == "Cancel":
+					return jsonResponse(http.StatusOK, object{}), nil
+				}
+				return respond(false)
+			}).unbatched)
+			time.AfterFunc(time.Second, giveUp)
+			matches(t, errorOf(client.Acquire(ctx, "a", leasehold.Options{TTL: c.ttl})), context.Canceled)
+			before := acquires.Load()
+			if acquire(t, client, "a", leasehold.Options{}); acquires.Load() != before+2 {
+				t.Errorf("got %d acquires, want a refusal and a grant", acquires.Load()-before)
+			}
+		})
+	}
+}
+
 func TestTheLockDelayOfAnotherClientReadsAsHeldAfterALostResponse(t *testing.T) {
 	inFakeTime(t, func(t *testing.T) {
 		var attempts atomic.Int64

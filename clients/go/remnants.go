@@ -31,6 +31,8 @@ type ownClaim struct {
 	// isUnheard says that the claim went to an endpoint that has never responded. Close does not wait for its Cancel,
 	// because the settings are probably wrong.
 	isUnheard bool
+	// wasRefused says that another lease had the resource. Only a delayed attempt of this claim can get it afterwards.
+	wasRefused bool
 }
 
 func newOwnClaim(resource, holder, clusterID string, options Options, ttl time.Duration) ownClaim {
