@@ -72,6 +72,12 @@ func TestANameCannotImitateTheFieldsOfALogLineOrTheWordsOfAnError(t *testing.T) 
 	if expected := fmt.Sprintf("%q with token %d", name, lease.Token()); lease.String() != expected {
 		t.Errorf("got %s, expected %s", lease, expected)
 	}
-	_, err := connect(t, leasehold.Config{}).Acquire(t.Context(), name, leasehold.Options{Wait: time.Millisecond})
-	fails(t, err, "WAIT_OVER", fmt.Sprintf("%q was not acquired", name), `held by "ann with token 1" with`)
+	rival, err := connect(t, leasehold.Config{}), error(nil)
+	// Retry, because on a busy machine the read of the holder after the wait can time out.
+	waitFor(t, "an error with the holder", func() bool {
+		_, err = rival.Acquire(t.Context(), name, leasehold.Options{Wait: time.Millisecond})
+		fails(t, err, "WAIT_OVER", fmt.Sprintf("%q was not acquired", name))
+		return strings.Contains(err.Error(), "held by")
+	})
+	fails(t, err, "WAIT_OVER", `held by "ann with token 1" with`)
 }

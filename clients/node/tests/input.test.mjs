@@ -45,6 +45,12 @@ describe("input", { concurrency: 4 }, () => {
     assert.ok(lines[0].endsWith(` resource=${quoted} token=${lease.token}`), lines[0]);
     assert.equal(`${lease}`, `${quoted} with token ${lease.token}`);
     const message = `${quoted} was not acquired within 1ms: it is held by "ann with token 1" with token ${lease.token}`;
-    await assert.rejects(cluster.client.acquire(name, { wait: 1 }), { message });
+    let refusal;
+    // Retry, because on a busy machine the read of the holder after the wait can time out.
+    await until(async () => {
+      refusal = await cluster.client.acquire(name, { wait: 1 }).then(assert.fail, (error) => error);
+      return refusal.message !== `${quoted} was not acquired within 1ms`;
+    });
+    assert.equal(refusal.message, message);
   });
 });
