@@ -5,7 +5,9 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"flag"
 	"fmt"
+	"io"
 	"log"
 	"net"
 	"os"
@@ -41,6 +43,10 @@ func TestMain(m *testing.M) {
 		<-ctx.Done()
 		return nil, ctx.Err()
 	}}
+	// The warnings of a hundred passing tests would push a failure out of the end of the output.
+	if flag.Parse(); !testing.Verbose() {
+		log.SetOutput(io.Discard)
+	}
 	m.Run()
 }
 
