@@ -109,9 +109,12 @@ impl Http {
                 sender
             }
         };
-        let request = Request::post(format!("/leasehold.lease.v1.LeaseService/{method}"))
+        let mut request = Request::post(format!("/leasehold.lease.v1.LeaseService/{method}"))
             .header("host", node.uri().host().unwrap_or_default())
             .header("content-type", "application/json");
+        if let Some(bearer) = target.connector.authorization() {
+            request = request.header("authorization", bearer);
+        }
         sender.ready().await?;
         let (head, body) = sender.send_request(request.body(body.into())?).await?.into_parts();
         let answer = serde_json::from_slice(&body.collect().await?.to_bytes())?;

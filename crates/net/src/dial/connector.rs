@@ -81,10 +81,16 @@ pub trait Connector: Debug + Send + Sync + 'static {
     #[doc(hidden)]
     fn connect_lazily(&self, endpoint: Endpoint) -> Channel;
 
-    /// Opens one byte stream. Only nodes need this, because they authenticate each connection.
+    /// Opens one byte stream, for a caller that speaks its own protocol.
     #[doc(hidden)]
     fn open(&self, _: &Endpoint) -> Opening {
         ready(Err(std::io::ErrorKind::Unsupported.into())).boxed()
+    }
+
+    /// The current `Authorization` header, for HTTP requests on a stream from [`open`](Self::open).
+    #[doc(hidden)]
+    fn authorization(&self) -> Option<HeaderValue> {
+        None
     }
 
     /// Resolves an endpoint. A name with several IP addresses yields one address per IP, written
@@ -244,6 +250,10 @@ impl Connector for TlsConnector {
         let dial =
             Dialer::new(endpoint.uri(), endpoint.get_connect_timeout(), Some(self.tls.clone()));
         async move { dial.open().await }.boxed()
+    }
+
+    fn authorization(&self) -> Option<HeaderValue> {
+        self.bearer.as_ref().map(|bearer| (*bearer.get()).clone())
     }
 
     fn addresses(&self, endpoint: &Address) -> BoxFuture<'static, Vec<Address>> {
