@@ -7,7 +7,7 @@ import pytest
 
 from servers import start_primary
 from shared_cluster import OK, SharedCluster, findings, mutation
-from testkit import wait_for
+from testkit import LEASEHOLD, wait_for
 
 BILLING, JOB, FULL = "apps/billing/", "apps/billing/job", "TOO_MANY_BYTES"
 
@@ -76,6 +76,25 @@ def test_a_quota_stops_only_the_growth_of_its_prefix_and_changes_without_a_resta
     assert [billing.write(lease, mutation(*it)) for it in steps] == [OK, FULL, OK, OK, FULL]
     set_quota(100_000, quota(100_000))
     assert billing.write(lease, mutation("put", "d", 5000)) == OK
+
+
+def test_a_quota_counts_the_data_of_a_restore(directory, issuer, engine):
+    cluster = start_cluster(directory, issuer, quota(6000), "")
+    billing = cluster.member(issuer.token())
+    lease = billing.acquire(JOB)
+    assert billing.write(lease, mutation("put", "a", 5000)) == OK
+    cluster.run("data", "backup", directory / "store.backup")
+    cluster.stores.pop().stop()
+    cluster.directory = directory / "new"
+    cluster.directory.mkdir()
+    store = cluster.new_store(engine).start(LEASEHOLD, **cluster.environment())
+    billing.store = store.address
+    # The refused write makes the empty store measure the prefix.
+    wait_for(lambda: "listening" in store.process.output(), "a store that listens", store.process)
+    wait_for(lambda: billing.write(lease) == "UNBOUND", "a store that accepts the team's token", store.process)
+    cluster.run("data", "restore", directory / "store.backup")
+    lease = billing.acquire(f"{JOB}-2")
+    assert [billing.write(lease, mutation("put", "b", size)) for size in (5000, 100)] == [FULL, OK]
 
 
 def test_usage_counts_many_keys_and_appended_values_and_shows_a_team_only_its_prefix(directory, issuer, engine):
