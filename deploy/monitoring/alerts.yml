@@ -212,3 +212,11 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot reload {{ $labels.file }}, or that certificate lacks its advertised host."
           runbook: docs/alerts.md#invalidfile
+
+      - alert: IssuerKeys
+        expr: leasehold_issuer_keys_failing == 1
+        for: 15m
+        labels: {service: leasehold, severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} cannot fetch the keys of the issuer {{ $labels.issuer }}."
+          runbook: docs/alerts.md#issuerkeys

@@ -381,3 +381,17 @@ tests:
             exp_annotations:
               summary: host-1 cannot reload access.toml, or that certificate lacks its advertised host.
               runbook: docs/alerts.md#invalidfile
+
+  - name: IssuerKeys fires unless the issuer returns soon
+    interval: 1m
+    input_series:
+      - {series: 'leasehold_issuer_keys_failing{instance="host-1", issuer="corp"}', values: 0 1x9 0 1x16}
+    alert_rule_test:
+      - {alertname: IssuerKeys, eval_time: 10m}
+      - alertname: IssuerKeys
+        eval_time: 28m
+        exp_alerts:
+          - exp_labels: {service: leasehold, severity: ticket, instance: host-1, issuer: corp}
+            exp_annotations:
+              summary: host-1 cannot fetch the keys of the issuer corp.
+              runbook: docs/alerts.md#issuerkeys

@@ -26,6 +26,19 @@ CLAIMS_MAX = 8
 NODE_SETTINGS = f'[cluster]\nclaims_max = {CLAIMS_MAX}\n[timing]\nelection_min = "4s"\nelection_max = "5s"\n'
 # Seconds. Prometheus scrapes once a second, so only a failing test waits this long.
 SCRAPE_TIMEOUT = 60
+ACCESS = """
+[[rule]]
+principals = ["cn:client"]
+resources = [""]
+may = ["admin", "force", "hold", "inspect", "read", "store", "write"]
+
+[[issuer]]
+name = "corp"
+audience = "leasehold"
+issuer = "https://corp.example"
+keys = "{keys}"
+"""
+PUBLIC_KEY = {"kty": "EC", "crv": "P-256", "x": "ITDb2oAtLXlDVqkfCJLV9fHlzIu_INbZGqXxfKHsGGc", "y": "B6fVsIESNtyyhVzICsQqto0VIzAcMlUtq0YeTDhTBCw"}
 
 
 def http_get(url, ca=None):
@@ -40,7 +53,9 @@ class MonitoredCluster(Cluster):
     def __init__(self, directory):
         self.directory, self.binary, self.certs = directory, LEASEHOLD, directory / "certs"
         run(LEASEHOLD, "certs", self.certs, "--host", "127.0.0.1")
-        self.ca = self.certs / "ca.pem"
+        self.ca, self.access, self.keys = self.certs / "ca.pem", directory / "access.toml", directory / "jwks.json"
+        self.access.write_text(ACCESS.format(keys=self.keys))
+        self.publish_keys(PUBLIC_KEY)
         self.nodes = [self.start_node(f"node-{number}") for number in (1, 2, 3)]
         self.endpoints, self.store = [node.address for node in self.nodes], None
         self.stores = [self.start_daemon("store", "store", PREFIXES, "http", **self.environment())]
@@ -52,6 +67,9 @@ class MonitoredCluster(Cluster):
         files = {"LEASEHOLD_CA": self.ca, "LEASEHOLD_CERT": self.certs / "client.pem", "LEASEHOLD_KEY": self.certs / "client.key"}
         return super().environment() | {name: str(file) for name, file in files.items()}
 
+    def publish_keys(self, *keys):
+        self.keys.write_text(json.dumps({"keys": keys}))
+
     def tls_section(self, section, name, ca):
         return f'[{section}]\ncertificate = "{self.certs}/{name}.pem"\nkey = "{self.certs}/{name}.key"\nca = "{self.certs}/{ca}.pem"\n'
 
@@ -62,7 +80,7 @@ class MonitoredCluster(Cluster):
     def start_daemon(self, name, subcommand, settings, scheme, **variables):
         target = f"127.0.0.1:{free_port()}"
         http = f'[metrics]\nlisten = "{target}"\ntls = {json.dumps(scheme == "https")}\n'
-        daemon = Daemon(self.directory, name, subcommand, settings + self.tls_section("tls", "server", "ca") + http)
+        daemon = Daemon(self.directory, name, subcommand, f'access = "{self.access}"\n' + settings + self.tls_section("tls", "server", "ca") + http)
         daemon.target, daemon.url = target, f"{scheme}://{target}"
         return daemon.start(LEASEHOLD, **variables)
 
@@ -221,6 +239,13 @@ def test_only_the_stale_write_and_limit_alerts_fire_once_backups_exist(cluster, 
         cluster.run(kind, "backup", cluster.directory)
     assert_eventually(prometheus.active_alerts, {"LateWrite", "LimitReached"})
     assert {rule["health"] for rule in prometheus.rules()} == {"ok"}
+
+
+def test_an_issuer_without_keys_raises_its_alert_on_each_server(cluster, prometheus):
+    cluster.publish_keys()
+    assert_eventually(lambda: prometheus.query('ALERTS{alertname="IssuerKeys", issuer="corp"}'), [1] * 4)
+    cluster.publish_keys(PUBLIC_KEY)
+    assert_eventually(lambda: "IssuerKeys" in prometheus.active_alerts(), False)
 
 
 def test_alert_severity_is_ticket_for_a_dead_follower_and_page_for_a_dead_cluster(cluster, prometheus):

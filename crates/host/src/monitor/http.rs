@@ -155,6 +155,9 @@ impl Monitor {
             ["file"],
             invalid,
         );
+        let failing = report.issuers.iter().map(|it| ([&*it.name], (!it.error.is_empty()).into()));
+        let help = "1 if the last fetch of an issuer's keys has failed, or has found no usable key";
+        scrape.gauges("issuer_keys_failing", help, ["issuer"], failing);
         let raw = self.clock.read().raw.as_secs_f64();
         scrape.gauge("clock_raw_seconds", "CLOCK_MONOTONIC_RAW, to compare clock rates", raw);
         scrape.counter(
