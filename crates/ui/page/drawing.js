@@ -132,12 +132,16 @@ function drawRefusal(refusal, bar, y, radius, scale) {
   );
 }
 
+function explainRefusal(refusal) {
+  return isOlder(refusal) ? `token ${shortTokens(refusal).join(" is older than ")}` : `token ${refusal.token} had no live lease here`;
+}
+
 /** The caption of a refusal: beside its cross, or in a line of its own at the top of the row. */
 function drawCaption(refusal, y, isBeside, scale) {
   const x = scale.x(refusal.time_ms);
   const [write, read] = isOlder(refusal) ? ["Late write", "Late read"] : ["Write", "Read"];
   const title = svg("tspan.bold.large", `${refusal.is_write ? write : read} refused`);
-  const reason = isOlder(refusal) ? `token ${shortTokens(refusal).join(" is older than ")}` : `token ${refusal.token} had no live lease here`;
+  const reason = explainRefusal(refusal);
   if (isBeside) {
     return [text("failure", x + 22, y - 8, title), text("failure", x + 22, y + 8, reason)];
   }
@@ -223,7 +227,7 @@ export function drawResource(row, scale, isSelected) {
 
   const newest = isSelected && row.refusals.toSorted((a, b) => a.time_ms - b.time_ms).at(-1);
   const hasOwnLane = (refusal) => areStairs && barOf(refusal);
-  const isBeside = newest && hasOwnLane(newest) && scale.x(newest.time_ms) < scale.right - 190;
+  const isBeside = newest && hasOwnLane(newest) && scale.x(newest.time_ms) + 22 + widthOf(explainRefusal(newest)) < scale.right;
   const top = (lanes > 1 && !areStairs ? 9 : 13) + (newest && !isBeside ? 20 : 0);
   let bottom = top;
   for (const bar of bars) {
