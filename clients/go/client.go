@@ -175,9 +175,11 @@ func (c *Client) tryCancel(pending *cancellation, limit time.Duration, seat *sea
 	}
 	// If a second attempt has an unknown outcome, that attempt may have ended the claim.
 	isOnlyAttempt := cancel.unsettled == 1
+	// A claim that has expired before its Cancel arrived may have held the resource until then.
+	mayHaveExpired := pending.claim.livesUntil.Remaining(clock.Now()) <= 0
 	return cancelResult{
 		hadEnded:   isOnlyAttempt || c.wasEndedByOthers(pending.request.RequestID, deadline),
-		wasNotHeld: isOnlyAttempt && pending.claim.wasRefused && pending.err == nil,
+		wasNotHeld: isOnlyAttempt && pending.claim.wasRefused && !mayHaveExpired && pending.err == nil,
 	}, nil
 }
 

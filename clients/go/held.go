@@ -77,11 +77,10 @@ func (c *Client) recordCancelEnd(ended *cancellation, result cancelResult) {
 	defer c.mu.Unlock()
 	claim := ended.claim
 	record := c.resources[claim.resource]
-	wasInTime := result.wasLive || claim.livesUntil.Remaining(clock.Now()) > 0
-	// A claim that has expired before its Cancel arrived may have held the resource until then.
-	if !result.wasNotHeld || !wasInTime {
+	if !result.wasNotHeld {
 		record.frees++
 	}
+	wasInTime := result.wasLive || claim.livesUntil.Remaining(clock.Now()) > 0
 	switch hasSkippedDelay := wasInTime && ended.request.WorkStopped; {
 	case claim.token != 0 && claim.token < record.latest:
 	case !ended.isConfirmed:
