@@ -89,8 +89,8 @@ def test_a_quota_counts_the_data_of_a_restore(directory, issuer, engine):
     cluster.directory.mkdir()
     store = cluster.new_store(engine).start(LEASEHOLD, **cluster.environment())
     billing.store = store.address
-    # The refused write makes the empty store measure the prefix.
     wait_for(lambda: "listening" in store.process.output(), "a store that listens", store.process)
+    # The refused write makes the empty store measure the prefix.
     wait_for(lambda: billing.write(lease) == "UNBOUND", "a store that accepts the team's token", store.process)
     cluster.run("data", "restore", directory / "store.backup")
     lease = billing.acquire(f"{JOB}-2")

@@ -51,8 +51,8 @@ def test_expired_foreign_unsigned_and_long_lived_tokens_are_refused(cluster, iss
 def test_bench_presents_the_token_over_each_transport(directory, issuer, over):
     cluster = SharedCluster(directory, issuer.section() + '[[rule]]\nprincipals = ["jwt:corp:*"]\nresources = ["bench/"]\nmay = ["hold"]\n')
     cluster.wait_until_accepted(issuer.token())
-    run = lambda: cluster.member(issuer.token()).rows("bench", "pair", "--over", over, "--clients=1", "--warmup=0s", "--duration=1s", "--timeout=1m")
-    assert {row["outcome"] for row in wait_for(run, "a run that completes a call")} == {"ok"}
+    rows = cluster.member(issuer.token()).rows("bench", "pair", "--over", over, "--clients=1", "--warmup=0s", "--duration=1s", "--timeout=1m")
+    assert {row["outcome"] for row in rows} == {"ok"}
 
 
 def test_a_token_is_refused_in_plain_text(directory, issuer):
