@@ -171,6 +171,7 @@ func (item *batchItem) accept(result batchResult) *Error {
 // has called start, and each seat was taken or given up.
 type convoy struct {
 	batcher *batcher
+	left    chan struct{} // closed when the convoy leaves
 
 	mu      sync.Mutex
 	seats   []*seat
@@ -184,7 +185,9 @@ type seat struct {
 	item   *batchItem
 }
 
-func (b *batcher) newConvoy() *convoy { return &convoy{batcher: b, missing: 1} }
+func (b *batcher) newConvoy() *convoy {
+	return &convoy{batcher: b, left: make(chan struct{}), missing: 1}
+}
 
 // reserve returns the next seat, or nil for a nil convoy.
 func (v *convoy) reserve() *seat {
@@ -207,6 +210,7 @@ func (v *convoy) arrive() {
 	if v.missing--; v.missing > 0 {
 		return
 	}
+	close(v.left)
 	var items []*batchItem
 	for _, seat := range v.seats {
 		if seat.item != nil {
@@ -226,6 +230,18 @@ func (s *seat) take(item *batchItem) bool {
 	s.isOpen, s.item = false, item
 	s.convoy.arrive()
 	return true
+}
+
+// awaitDeparture waits until the convoy leaves with the item of this seat, if the seat has one.
+func (s *seat) awaitDeparture(ctx context.Context, deadline time.Time) {
+	if s == nil || s.item == nil {
+		return
+	}
+	select {
+	case <-s.convoy.left:
+	case <-ctx.Done():
+	case <-time.After(time.Until(deadline)):
+	}
 }
 
 // giveUp lets the convoy leave without this call, unless the seat was taken.

@@ -83,7 +83,10 @@ func run[T any](ctx context.Context, c *cluster, call *call) (*attempt[T], error
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	r := &retrier[T]{call: call, cluster: c, outcomes: make(chan *attempt[T], 1), mayBeSkipped: true}
-	timer := time.NewTimer(min(r.send(ctx, call.after), time.Until(call.deadline)))
+	timeout := r.send(ctx, call.after)
+	// The timeout starts when the attempt is sent, because a hedged request would otherwise overtake its convoy.
+	call.seat.awaitDeparture(ctx, call.deadline)
+	timer := time.NewTimer(min(timeout, time.Until(call.deadline)))
 	defer timer.Stop()
 	if call.isEarly {
 		if err := r.awaitSurvey(ctx); err != nil {
