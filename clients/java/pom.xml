@@ -6,7 +6,7 @@
   <!-- deploy/set-address writes the group. -->
   <groupId>com.example.leasehold</groupId>
   <artifactId>leasehold-client</artifactId>
-  <version>0.1.0</version>
+  <version>0.2.0</version>
 
   <name>Leasehold for Java</name>
   <description>Leases with fencing tokens, from a Leasehold cluster.</description>
