@@ -1,4 +1,4 @@
-"""The commands of the CLI. Each is a new client, so its floor includes one trip for the connection. The leader is the last endpoint."""
+"""The commands of the CLI. Each is a new client, so its minimum includes one trip for the connection. The leader is the last endpoint."""
 
 import json
 import signal
@@ -40,7 +40,7 @@ def under(lease):
 
 # --- Leases
 
-row("`acquire`", 3, fsyncs=1, is_headline=True)(acquire)
+row("`acquire`", 3, fsyncs=1)(acquire)
 row("`acquire --shared`", 3, "--shared", fsyncs=1)(acquire)
 row("`acquire --slots`", 3, "--slots=8", fsyncs=1)(acquire)
 row("`acquire` with TLS", 4, fsyncs=1, is_secure=True)(acquire)
@@ -75,7 +75,7 @@ def read(lab, arguments):
     expect(str(lease["token"]) in str(rows), f"{arguments} has printed {rows}, without the token")
 
 
-@row("`lock NAME true`", 5, ["lock"], fsyncs=2, is_headline=True)
+@row("`lock NAME true`", 5, ["lock"], fsyncs=2)
 @row("`lock --shared NAME true`", 5, ["lock", "--shared"], fsyncs=2)
 @row("`elect NAME true`", 5, ["elect"], fsyncs=2)
 def lock(lab, arguments):

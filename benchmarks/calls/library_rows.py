@@ -42,7 +42,7 @@ def held_lease(lab):
 # --- Leases
 
 
-@row("acquire", 2, {}, fsyncs=1, is_headline=True)
+@row("acquire", 2, {}, fsyncs=1)
 @row("acquire a shared lease", 2, {"shared": True}, fsyncs=1)
 @row("acquire a slot", 2, {"slots": 8}, fsyncs=1)
 @row("acquire a free resource, willing to wait", 2, {"wait": 60_000}, fsyncs=1)
@@ -77,7 +77,7 @@ def acquire_many(lab):
 
 
 @row("hand-over, ttl 30 s", 2, 30_000, target=2.3, fsyncs=1)
-@row("hand-over, ttl 60 s", 2, 60_000, target=2.3, fsyncs=1, is_headline=True)
+@row("hand-over, ttl 60 s", 2, 60_000, target=2.3, fsyncs=1)
 @row("hand-over, ttl 10 min", 2, LONG_TTL, target=2.3, fsyncs=1)
 def hand_over(lab, ttl):
     lease = held_lease(lab)
@@ -90,7 +90,7 @@ def hand_over(lab, ttl):
 
 
 @row("`acquire_all` of 10", 2, 10, fsyncs=2)
-@row("`acquire_all` of 100", 2, 100, fsyncs=2, is_headline=True)
+@row("`acquire_all` of 100", 2, 100, fsyncs=2)
 def acquire_set(lab, count):
     lab.client()
     with lab.timed():
@@ -133,7 +133,7 @@ def observe(client, lease):
     wait_promptly(lambda: (lease.token, "") in client.leaders, "the first result of an observer")
 
 
-@row("the first result of `observe`", 2, fsyncs=0, is_headline=True)
+@row("the first result of `observe`", 2, fsyncs=0)
 def observe_first(lab):
     lease = held_lease(lab)
     with lab.timed():
@@ -167,7 +167,7 @@ def stop_shards(worker):
 
 # A worker joins its group, reads the group, and claims its shards.
 @row("start 10 shards", 6, 10, target=15, without=WITHOUT_SHARDS)
-@row("start 1,000 shards", 6, 1000, target=15, without=WITHOUT_SHARDS, is_headline=True)
+@row("start 1,000 shards", 6, 1000, target=15, without=WITHOUT_SHARDS)
 def shards_start(lab, count):
     with lab.timed():
         worker = start_shards(lab, count)
@@ -184,8 +184,8 @@ def shards_stop(lab):
 
 # A new connection costs one trip for TCP, and one for TLS.
 @row("acquire by a new client, leader listed first", 3, 0, target=4.5, starts_clients=True)
-@row("acquire by a new client, leader listed last", 3, 2, target=4.5, starts_clients=True, is_headline=True)
-@row("the same with TLS", 4, 2, target=5.5, starts_clients=True, is_secure=True, is_headline=True)
+@row("acquire by a new client, leader listed last", 3, 2, target=4.5, starts_clients=True)
+@row("the same with TLS", 4, 2, target=5.5, starts_clients=True, is_secure=True)
 def first_acquire(lab, position):
     client = lab.new_client(endpoints=lab.once(Lab.endpoints_with_leader_at, position))
     with lab.timed():
@@ -219,9 +219,9 @@ def with_values(lab, engine, count, size):
     return lease
 
 
-@store_row("put 100 B", "put", 1, 100, fsyncs=1, is_headline=True)
+@store_row("put 100 B", "put", 1, 100, fsyncs=1)
 @store_row("put 200 KiB", "put", 1, 200 * KIB, slack=2, fsyncs=1)
-@store_row("put 1 MiB", "put", 1, MIB, slack=2, fsyncs=1, is_headline=True)
+@store_row("put 1 MiB", "put", 1, MIB, slack=2, fsyncs=1)
 @store_row("write 9 keys", "put", 9, 100, fsyncs=1)
 @store_row("write 1,000 keys", "put", 1000, 100, slack=2, fsyncs=1)
 @store_row("append 100 B", "append", 1, 100, fsyncs=1)
@@ -258,7 +258,7 @@ def first_call(lab, engine, name):
 
 
 # The first write leaves alone, and the others follow together.
-@store_row("16 concurrent puts under one lease", slack={"embedded": 2, "PostgreSQL": 3}, fsyncs=3, is_headline=True)
+@store_row("16 concurrent puts under one lease", slack={"embedded": 2, "PostgreSQL": 3}, fsyncs=3)
 def concurrent_puts(lab, engine):
     lease = lab.once(writer, engine)
     with lab.timed():
@@ -325,7 +325,7 @@ def sql_fence(lab, count):
 
 
 # This row is the last one, because it changes the leader. The first pair after a transfer can only learn of it.
-@row("acquire after a leader transfer", 2, target=2.3, is_headline=True)
+@row("acquire after a leader transfer", 2, target=2.3)
 def after_transfer(lab):
     release(held_lease(lab))
     lab.cluster.run("cluster", "transfer-leader")

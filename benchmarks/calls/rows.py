@@ -1,4 +1,4 @@
-"""A row of the benchmark: one call, with its floor and its target."""
+"""A row of the benchmark: one call, with its minimum and its target."""
 
 import dataclasses
 from collections.abc import Callable
@@ -14,25 +14,24 @@ class Row:
 
     name: str
     run: Callable
-    floor: int  # trips
+    minimum: int  # the trips that the call cannot avoid
     target: float
     fsyncs: int | None = None  # the target, on a node or in the store
     engine: str | None = None
     is_secure: bool = False
-    is_headline: bool = False  # docs/performance.md shows it even if it meets its target
     starts_clients: bool = False  # each try starts a driver
     without: tuple = ()  # the interfaces that lack the feature
 
 
 class Table(list):
-    """Rows, with decorators that add one. A target is `slack` trips above its floor, unless the row names one."""
+    """Rows, with decorators that add one. A target is `slack` trips above its minimum, unless the row names one."""
 
     def __init__(self, slack):
         self.slack = slack
 
-    def row(self, name, floor, *arguments, target=None, **details):
+    def row(self, name, minimum, *arguments, target=None, **details):
         # The row is added here, because Python applies stacked decorators in reverse order.
-        self.append(row := Row(name, None, floor, target or floor + self.slack, **details))
+        self.append(row := Row(name, None, minimum, target or minimum + self.slack, **details))
 
         def bind(function):
             row.run = lambda lab: function(lab, *arguments)
@@ -41,10 +40,10 @@ class Table(list):
         return bind
 
     def store_row(self, name, *arguments, calls=1, other_trips=0, slack=None, **details):
-        """Adds a row for each engine. The floor is that of `calls` calls to the store, one after the other, plus `other_trips`."""
+        """Adds a row for each engine. The minimum is that of `calls` calls to the store, one after the other, plus `other_trips`."""
         binds = []
         for engine, trips in ENGINES.items():
-            floor = calls * trips + other_trips
-            target = floor + (slack[engine] if isinstance(slack, dict) else slack or self.slack)
-            binds.append(self.row(f"{name}, {engine}", floor, engine, *arguments, target=target, engine=engine, **details))
+            minimum = calls * trips + other_trips
+            target = minimum + (slack[engine] if isinstance(slack, dict) else slack or self.slack)
+            binds.append(self.row(f"{name}, {engine}", minimum, engine, *arguments, target=target, engine=engine, **details))
         return lambda function: [bind(function) for bind in binds][0]

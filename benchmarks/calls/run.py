@@ -1,10 +1,11 @@
 #!/usr/bin/env python3
-"""Measures every call through the CLI and each library, and prints it beside its floor or its peer.
+"""Measures every call through the CLI and each library, and prints it beside its minimum or its peer.
 
 usage: benchmarks/calls/run.py [--rows REGEX] [--interfaces NAME,...] [--brief] ...        # as root
 
 A trip is a serial round trip. Each row runs with delayed packets, and again without. The difference of the two times, divided by
 the round trip, is the number of trips. So CPU time, fsyncs and sleeps do not count as trips. They are in the time without delay.
+A bold figure misses its target, or is far below its minimum because of noise.
 
 Each interface has a process with its own network namespace and servers. With the delay, they run together, because they mostly wait.
 The rows that start new clients run alone.
@@ -20,7 +21,6 @@ import shlex
 import statistics
 import sys
 import time
-from pathlib import Path
 
 from testkit import ROOT, Cluster, Failure, expect, run_script, temporary_directory
 
@@ -151,7 +151,6 @@ def arguments():
     parser.add_argument("--tries", type=programs.positive(int), default=5, help="of each row; the best one counts (5)")
     parser.add_argument("--round-trip", type=programs.positive(float), default=50, metavar="MS", help="with the delay (50)")
     parser.add_argument("--driver", action="append", default=[], metavar="NAME=COMMAND", help="another conformance driver for an interface")
-    parser.add_argument("--summary", type=Path, metavar="FILE", help="also write the main rows, and those that miss their targets, to this file")
     parser.add_argument("--verbose", action="store_true", help="print each try")
     programs.add_options(parser)
     if parser.parse_args().brief:
@@ -173,9 +172,7 @@ def main():
     libraries = {interface: its for interface, its in results.items() if interface != "CLI"}
     groups = [(library_rows.TABLE, libraries), (cli_rows.TABLE, {"CLI": results.get("CLI", {})})]
     comparisons = beside_peers.measure(options)
-    print(tables.describe(groups, comparisons, is_complete=True))
-    if options.summary:
-        options.summary.write_text(tables.describe(groups, comparisons, is_complete=False))
+    print(tables.describe(groups, comparisons))
     expect(all(tables.FAILED not in its.values() for its in results.values()), "a call has failed; its error is above the tables")
 
 

@@ -5,7 +5,7 @@ import math
 
 from report import digits, markdown
 
-# Only a busy machine, or a wrong floor, gives less than this fraction of a floor.
+# Only a busy machine, or a wrong minimum, gives less than this fraction of a minimum.
 NOISE = 0.7
 
 
@@ -16,8 +16,8 @@ class Result:
     seconds: float  # without delayed packets
 
     def misses(self, row):
-        """Whether the trips miss their target, and whether the fsyncs do. Trips far below the floor prove nothing, so they miss it too."""
-        return not NOISE * row.floor <= round(self.trips, 1) <= row.target, row.fsyncs is not None and self.fsyncs > row.fsyncs
+        """Whether the trips miss their target, and whether the fsyncs do. Trips far below the minimum prove nothing, so they miss it too."""
+        return not NOISE * row.minimum <= round(self.trips, 1) <= row.target, row.fsyncs is not None and self.fsyncs > row.fsyncs
 
 
 FAILED = Result(math.inf, 0, math.inf)
@@ -41,28 +41,28 @@ def counts(trips, fsyncs):
     return trips if fsyncs is None else f"{trips} / {fsyncs}"
 
 
-def cell(row, result, with_time):
+def cell(row, result):
     if result is None:
         return ""
     if result == FAILED:
         return marked("failed", True)
     many_trips, many_fsyncs = result.misses(row)
     text = counts(marked(f"{result.trips:.1f}", many_trips), None if row.fsyncs is None else marked(str(result.fsyncs), many_fsyncs))
-    return f"{text}, {digits(result.seconds * 1e3, 2)} ms" if with_time else text
+    return f"{text}, {digits(result.seconds * 1e3, 2)} ms"
 
 
 def is_missed(row, results):
     return any(any(its[row.name].misses(row)) for its in results.values() if row.name in its)
 
 
-def trips_table(rows, results, with_time):
+def trips_table(rows, results):
     """`results` has a column for each interface. Rows without a result are left out."""
     lines = [
-        [row.name, str(row.floor), counts(f"{row.target:g}", row.fsyncs), *[cell(row, its.get(row.name), with_time) for its in results.values()]]
+        [row.name, str(row.minimum), counts(f"{row.target:g}", row.fsyncs), *[cell(row, its.get(row.name)) for its in results.values()]]
         for row in rows
         if any(row.name in its for its in results.values())
     ]
-    return lines and markdown(["trips / fsyncs", "floor", "target", *results], lines)
+    return lines and markdown(["trips / fsyncs", "minimum", "target", *results], lines)
 
 
 def comparisons_table(comparisons):
@@ -74,15 +74,10 @@ def comparisons_table(comparisons):
     return comparisons and markdown(["", "Leasehold", "target", "peer"], map(line, comparisons))
 
 
-def describe(groups, comparisons, is_complete):
-    """`groups` are pairs of rows and their results. Unless `is_complete`, the text has no times, and only the headlines and the misses."""
+def describe(groups, comparisons):
+    """`groups` are pairs of rows and their results. The last paragraph counts the rows that meet their targets."""
     measured = [(row, results) for rows, results in groups for row in rows if any(row.name in its for its in results.values())]
     total = len(measured) + len(comparisons)
     missed = sum(is_missed(*it) for it in measured) + sum(it.value > it.target for it in comparisons)
-    shown = lambda rows, results: [row for row in rows if is_complete or row.is_headline or is_missed(row, results)]
-    parts = [trips_table(shown(rows, results), results, is_complete) for rows, results in groups]
-    parts += [
-        comparisons_table(comparisons),
-        f"{total - missed} of {total} rows meet their targets. A bold figure misses its target, or is far below its floor because of noise.",
-    ]
+    parts = [*[trips_table(*group) for group in groups], comparisons_table(comparisons), f"{total - missed} of {total} rows meet their targets."]
     return "\n\n".join(filter(None, parts))

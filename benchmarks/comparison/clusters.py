@@ -60,6 +60,14 @@ def describe_machine(directory):
     return f"Measured on {datetime.date.today()} with {os.cpu_count()} cores ({cpu[1] if cpu else platform.machine()}) and {file_system(directory)}."
 
 
+def describe_build(binary, is_built_here):
+    """The version of Leasehold. The builds between two releases share a version, so a build of this checkout also names its commit."""
+    version = re.search(r"\d+(\.\d+)+", output_of(binary, "--version"))[0]
+    if not (is_built_here and (ROOT / ".git").exists()):
+        return version
+    return f"{version} at commit {output_of('git', '-C', ROOT, 'describe', '--always', '--dirty', '--exclude=*')}"
+
+
 def cpu_of(processes):
     """CPU seconds that these processes and their children have used."""
     stats, children = {}, {}

@@ -31,7 +31,7 @@ from pathlib import Path
 
 import report
 import testkit
-from clusters import Leasehold, cpu_of, describe_machine, durable_directory, leasehold_command, log_progress, memory_of
+from clusters import Leasehold, cpu_of, describe_build, describe_machine, durable_directory, leasehold_command, log_progress, memory_of
 from testkit import ROOT, Failure, expect, json_rows, run_script, temporary_directory, wait_for
 
 RESULTS = Path(__file__).resolve().parent / "target" / "limits.json"
@@ -289,7 +289,8 @@ def sizing():
             columns.append(measure_size(cluster, size(leases), size(clients), ttl))
         log_progress(columns[-1])
     header, *rows = [[name, *[column[name] for column in columns]] for name in columns[0]]
-    text = f"{report.markdown(header, rows)}\n\nA new node without clients takes {idle} MiB. {describe_machine(options.data_dir)}"
+    conditions = f"{describe_machine(options.data_dir)} Version: {describe_build(options.leasehold, options.is_built_here)}."
+    text = f"{report.markdown(header, rows)}\n\nA new node without clients takes {idle} MiB. {conditions}"
     document = report.with_sections(SCALE, {"sizing": text})
     if not options.brief:
         SCALE.write_text(document)
@@ -318,6 +319,7 @@ def main():
     for part in parts:
         if part not in PARTS:
             raise Failure(f"--only {part}: there are {', '.join(PARTS)}")
+    options.is_built_here = options.leasehold is None
     options.leasehold = leasehold_command(options.leasehold)
     results = json.loads(RESULTS.read_text()) if RESULTS.exists() else {}
     for part in parts:

@@ -10,7 +10,7 @@ import subprocess
 import tempfile
 from pathlib import Path
 
-from clusters import durable_directory, etcd_version, leasehold_command, log_progress, output_of, postgres_programs
+from clusters import describe_build, durable_directory, etcd_version, leasehold_command, log_progress, output_of, postgres_programs
 from testkit import ROOT, Failure, attempt, run, temporary_directory
 
 HERE = Path(__file__).resolve().parent
@@ -113,7 +113,7 @@ def describe_versions(options):
     number = lambda *command: re.search(r"\d+(\.\d+)+", output_of(*command))[0]
     debian = lambda package: number("dpkg-query", "--show", "--showformat=${source:Upstream-Version}", package)
     versions = {
-        "Leasehold": number(options.binary, "--version"),
+        "Leasehold": describe_build(options.binary, not (options.leasehold or options.no_build)),
         "etcd": number(options.etcd, "--version"),
         "ZooKeeper": debian("zookeeper"),
         "Redis": number("redis-server", "--version"),

@@ -120,9 +120,9 @@ class Bench:
                 testkit.run(PEERS, "verify", way, "--endpoints", ",".join(self.clusters[name].endpoints))
             self.load((system, name, way, workload, 64), self.options.settle if name == "zookeeper" else 1)
 
-    def floor(self, directory):
+    def baseline(self, directory):
         """Microseconds per fsync and per round trip, as medians over one second."""
-        rows = json_rows(testkit.run(self.binary, "--output", "json", "bench", "floor", "--data-dir", directory))
+        rows = json_rows(testkit.run(self.binary, "--output", "json", "bench", "baseline", "--data-dir", directory))
         return {row["measure"]: row["latency_us"]["p50"] for row in rows}
 
 
@@ -150,9 +150,9 @@ def measure(options, environment, plan, directory):
     clusters = {name: start_cluster(options, name, directory, with_store=True) for name in dict.fromkeys(step[1] for step in plan)}
     bench = Bench(options, clusters)
     bench.prepare(plan)
-    rows, floors, started, total = [], [], time.monotonic(), options.rounds * len(plan)
+    rows, baselines, started, total = [], [], time.monotonic(), options.rounds * len(plan)
     for number in range(1, options.rounds + 1):
-        floors.append(bench.floor(directory))
+        baselines.append(bench.baseline(directory))
         for step in plan:
             rows.append(row := {"world": environment, "round": number, **bench.load(step, options.seconds)})
             left = (time.monotonic() - started) / len(rows) * (total - len(rows)) / 60
@@ -163,7 +163,7 @@ def measure(options, environment, plan, directory):
             )
     if (busy := statistics.median(row["elsewhere_cores"] for row in rows)) > 0.5:
         log_progress(f"other processes used {busy:.2f} cores meanwhile, so these figures say little")
-    sync, round_trip = (statistics.median(floor[name] for floor in floors) / 1e3 for name in ("fdatasync", "round_trip"))
+    sync, round_trip = (statistics.median(baseline[name] for baseline in baselines) / 1e3 for name in ("fdatasync", "round_trip"))
     failed = sum(row["failed"] for row in rows)
     return rows, (
         f"{report.table(rows, environment)}\n\n"

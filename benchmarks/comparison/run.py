@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs the benchmarks of docs/performance.md, and writes its tables.
+"""Runs the benchmarks of docs/performance.md, and writes their tables.
 
 usage: benchmarks/comparison/run.py [--quick] [--parts PART,...] [--only NAME,...] [--cells CELL,...] [--data-dir DIR] ...
 
@@ -15,7 +15,8 @@ Installs and builds what is missing. Each system has three nodes on loopback, an
   slow        the rates with fsyncs of 2 ms and round trips of 1 ms
 
 Each part prints its table, and keeps it in benchmarks/comparison/target/parts. A part that fails does not stop the others, and --parts
-can repeat it. When all parts are there, from one machine and one day, the script writes the document, its plot and the raw results.
+can repeat it. When all parts are there, from one machine and one day, the script writes the documents, the plot and the raw results.
+The documents are docs/performance.md, docs/reference/benchmarks.md and benchmarks/calls/results.md.
 With --only, --cells, --no-report or --brief, the tables go to target/trial, and no document changes.
 
 The script stops all its child processes, even when it is interrupted or killed. Its directory is deleted, unless it is killed.
@@ -44,6 +45,12 @@ from programs import HERE, names, positive
 from testkit import ROOT, Failure, run_script, temporary_directory
 
 DOCUMENT = ROOT / "docs" / "performance.md"
+# The sections that a run writes into each document.
+SECTIONS = {
+    DOCUMENT: ["machine", "local", "slow", "failover", "holding", "targets"],
+    ROOT / "docs" / "reference" / "benchmarks.md": ["clients", "fence", "postgresql"],
+    HERE.parent / "calls" / "results.md": ["calls"],
+}
 # The programs of each part, in addition to the systems of --only. The slow environment is last, because a process cannot leave it.
 PARTS = {
     "local": ["load"],
@@ -88,10 +95,7 @@ def measure(options, part, results):
                 options, "comparison/clients.py", *shared, *([] if brief else ["--rounds", options.rounds, "--seconds", options.seconds / 2])
             )
         case "calls":
-            (results / "all-calls.md").write_text(
-                output_of_script(options, "calls/run.py", *shared, "--tries", options.rounds, "--summary", results / "summary.md")
-            )
-            return (results / "summary.md").read_text()
+            return output_of_script(options, "calls/run.py", *shared, "--tries", options.rounds)
         case "failover":
             return failover.measure(start, with_leader, options.faults)
         case "holding":
@@ -111,21 +115,21 @@ def measure(options, part, results):
 
 
 def publish(options, results, machine):
-    """Writes the document and the raw results, if all parts were measured on this machine on this day."""
+    """Writes the documents and the raw results, if all parts were measured on this machine on this day."""
     saved = {part: file.read_text().partition("\n") for part in PARTS if (file := results / f"{part}.md").exists()}
     sections = {part: text for part, (its_machine, _, text) in saved.items() if its_machine == machine}
     if missing := [part for part in PARTS if part not in sections]:
         return log_progress(f"{DOCUMENT.name} is unchanged; to complete the run, use --parts {','.join(missing)}")
-    conditions = f"{machine} {programs.describe_versions(options)}"
-    document = report.with_sections(DOCUMENT, sections | {"machine": conditions})
+    sections["machine"] = f"{machine} {programs.describe_versions(options)}"
+    sections["calls"], _, sections["targets"] = sections["calls"].rpartition("\n\n")
+    documents = {page: report.with_sections(page, {name: sections[name] for name in its}) for page, its in SECTIONS.items()}
     if is_trial(options):
         return
-    DOCUMENT.write_text(document)
+    for page, text in documents.items():
+        page.write_text(text)
     DOCUMENT.with_suffix(".svg").write_text(report.plot(list(csv.DictReader((results / "results.csv").read_text().splitlines()))))
     shutil.copy(results / "results.csv", HERE)
-    calls = (results / "all-calls.md").read_text()
-    (HERE.parent / "calls" / "results.md").write_text(f"# Every call\n\nThe output of [run.py](run.py). {machine}\n\n{calls}\n")
-    log_progress(f"{DOCUMENT.name} is written")
+    log_progress(f"written: {', '.join(str(page.relative_to(ROOT)) for page in documents)}")
 
 
 def is_trial(options):
@@ -145,7 +149,7 @@ def arguments():
     parser.add_argument("--only", type=names(KINDS), default=list(KINDS), help=f"systems: some of {', '.join(KINDS)}")
     parser.add_argument("--cells", help="workloads and clients, such as pair:1,store:64 (those of the report)")
     parser.add_argument("--build-only", action="store_true", help="install and build everything, and measure nothing")
-    parser.add_argument("--no-report", action="store_true", help="do not write docs/performance.md")
+    parser.add_argument("--no-report", action="store_true", help="write no document")
     programs.add_options(parser)
     given = parser.parse_args()
     parser.set_defaults(**(BRIEF if given.brief else QUICK if given.quick else {}))
