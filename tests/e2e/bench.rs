@@ -75,10 +75,11 @@ async fn each_workload_reports_its_counts_on_an_existing_cluster() {
     {
         let json = file.to_str().unwrap();
         let run = async |time: &str| {
-            bench(&[workload, "--ttl", "5m", "--duration", time, "--floor", "--json", json]).await
+            bench(&[workload, "--ttl", "5m", "--duration", time, "--baseline", "--json", json])
+                .await
         };
         run_until_enough_samples(run, |rows| {
-            ensure(count(rows, ["floor", "", "commit", "ok"]) > 0, "floor")?;
+            ensure(count(rows, ["baseline", "", "commit", "ok"]) > 0, "baseline")?;
             for over in ["session", "unary"] {
                 ensure(count(rows, [workload, over, measure, "ok"]) > 0, workload)?;
             }
@@ -124,12 +125,16 @@ async fn each_workload_reports_its_counts_on_an_existing_cluster() {
 
     let document: serde_json::Value =
         serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
-    assert_eq!(document["runs"].as_array().unwrap().len(), 3, "the floor, and the store both ways");
-    assert!(document["floor_us"].as_f64().unwrap() > 0.0);
+    assert_eq!(
+        document["runs"].as_array().unwrap().len(),
+        3,
+        "the baseline, and the store both ways"
+    );
+    assert!(document["baseline_us"].as_f64().unwrap() > 0.0);
     let write = &document["runs"][2]["rows"][0];
     let times =
-        write["latency_us"]["p50"].as_f64().unwrap() / document["floor_us"].as_f64().unwrap();
-    assert!((write["floors"]["p50"].as_f64().unwrap() - times).abs() < 1e-6, "{write}");
+        write["latency_us"]["p50"].as_f64().unwrap() / document["baseline_us"].as_f64().unwrap();
+    assert!((write["baselines"]["p50"].as_f64().unwrap() - times).abs() < 1e-6, "{write}");
 }
 
 #[tokio::test]

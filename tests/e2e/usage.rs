@@ -74,8 +74,8 @@ fn bad_usage_exits_2_and_says_what_is_missing() {
         (&["bench", "pair", "--duration", "0s"], "more than 0"),
         (&["bench", "pair", "failover", "--rate", "10"], "failover cannot run at a fixed rate"),
         (&["bench", "pair", "--resources", "3"], "--resources: pair with 64 clients"),
-        (&["bench", "floor", "--data-dir", "/no/such/folder"], "--data-dir /no/such/folder"),
-        (&["bench", "floor", "--json", "/no/such/folder/file"], "--json /no/such/folder/file"),
+        (&["bench", "baseline", "--data-dir", "/no/such/folder"], "--data-dir /no/such/folder"),
+        (&["bench", "baseline", "--json", "/no/such/folder/file"], "--json /no/such/folder/file"),
         (&["--endpoints", "127.0.0.1:9", "bench", "failover"], "unset LEASEHOLD_ENDPOINTS"),
         (&["--output", "csv", "status"], "only bench"),
         (&["--log", "a=b=c", "status"], "--log"),
@@ -128,7 +128,7 @@ fn every_command_fails_in_time_if_the_server_is_hung_dead_or_unknown() {
         cluster backup file, data get r k, data list r, data put r k v --token 1, \
         data append r k v --token 1, data delete r k --token 1, data fence r --token 1, \
         cluster backup --local -, data backup file, data adopt c, data reset-mark r, \
-        cluster shorten-grace-period 0s --holders-stopped, bench pair floor";
+        cluster shorten-grace-period 0s --holders-stopped, bench pair baseline";
     let (directory, hung) =
         (tempfile::tempdir().unwrap(), TcpListener::bind("127.0.0.1:0").unwrap());
     for server in [&hung.local_addr().unwrap().to_string(), "127.0.0.1:9", "absent.invalid:9"] {

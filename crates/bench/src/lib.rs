@@ -4,14 +4,14 @@
 //! [`Report`]. The target can be any cluster. Only `failover` needs a cluster whose nodes it may
 //! kill ([`KillableCluster`]).
 //!
-//! Reading order: [`load`] schedules operations, [`recorder`] counts them, [`floor`] measures the
-//! machine's minimum commit latency, and [`locks`] has the traits for measuring other systems. Then
-//! one file per workload, and [`mod@report`].
+//! Reading order: [`load`] schedules operations, [`recorder`] counts them, [`baseline`] measures
+//! the machine's minimum commit latency, and [`locks`] has the traits for measuring other systems.
+//! Then one file per workload, and [`mod@report`].
 //!
 //! A run never retries an operation. It counts a failure instead.
 
+pub mod baseline;
 mod error;
-pub mod floor;
 mod link;
 pub mod load;
 pub mod locks;

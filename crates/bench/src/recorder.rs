@@ -108,7 +108,7 @@ impl Recorder {
             let (count, seconds) = (counter.count, end.saturating_sub(start).as_secs_f64());
             let latency = counter.latency.as_ref().map(Percentiles::from_histogram);
             let per_second = (latency.is_some() && seconds > 0.0).then(|| count as f64 / seconds);
-            Row { measure, outcome, count, per_second, latency, floors: None }
+            Row { measure, outcome, count, per_second, latency, baselines: None }
         };
         let mut rows: Vec<_> = self.counters.lock().iter().map(row).collect();
         rows.sort_by_key(|row| (row.measure, row.outcome != OK, row.outcome));
@@ -135,11 +135,11 @@ pub struct Row {
     /// Latency in microseconds.
     #[serde(rename = "latency_us")]
     pub latency: Option<Percentiles>,
-    /// Latency as a multiple of the floor (see [`crate::floor`]), if the floor was measured.
-    pub floors: Option<Percentiles>,
+    /// Latency as a multiple of the baseline (see [`crate::baseline`]), if the baseline was measured.
+    pub baselines: Option<Percentiles>,
 }
 
-/// Percentiles of a latency, in microseconds or as multiples of the floor.
+/// Percentiles of a latency, in microseconds or as multiples of the baseline.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct Percentiles {
     /// The median.
@@ -166,9 +166,9 @@ impl Percentiles {
         [self.p50, self.p90, self.p99, self.p999, self.max]
     }
 
-    /// All values as multiples of `floor`.
-    pub fn over(&self, floor: f64) -> Self {
-        let [p50, p90, p99, p999, max] = self.all().map(|value| value / floor);
+    /// All values as multiples of `baseline`.
+    pub fn over(&self, baseline: f64) -> Self {
+        let [p50, p90, p99, p999, max] = self.all().map(|value| value / baseline);
         Self { p50, p90, p99, p999, max }
     }
 }

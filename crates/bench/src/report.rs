@@ -22,7 +22,7 @@ pub struct Report {
 pub struct Setup {
     /// The workload.
     pub workload: Workload,
-    /// The transport: a value of `--over`, or the name of another system. Absent for the `floor`
+    /// The transport: a value of `--over`, or the name of another system. Absent for the `baseline`
     /// workload.
     pub over: Option<&'static str>,
     /// Number of clients.
@@ -53,7 +53,7 @@ struct Line<'a> {
 /// The columns of [`Report::csv`].
 pub const CSV_HEADER: &str = "workload,over,clients,connections,pace,rate,resources,ttl_s,\
 duration_s,measure,outcome,count,per_second,p50_us,p90_us,p99_us,p999_us,max_us,\
-p50_floors,p90_floors,p99_floors,p999_floors,max_floors";
+p50_baselines,p90_baselines,p99_baselines,p999_baselines,max_baselines";
 
 const HEADER: [&str; 9] =
     ["MEASURE", "OUTCOME", "COUNT", "PER SECOND", "P50", "P90", "P99", "P99.9", "MAX"];
@@ -84,9 +84,9 @@ impl Report {
         Self { setup, rows }
     }
 
-    pub(crate) fn for_floor(rows: Vec<Row>, length: Duration) -> Self {
+    pub(crate) fn for_baseline(rows: Vec<Row>, length: Duration) -> Self {
         let setup = Setup {
-            workload: Workload::Floor,
+            workload: Workload::Baseline,
             over: None,
             clients: 1,
             connections: 1,
@@ -99,16 +99,16 @@ impl Report {
         Self { setup, rows }
     }
 
-    /// The floor in microseconds, if this is the report of the `floor` workload: the median time of
-    /// a `commit`.
-    pub fn floor_us(&self) -> Option<f64> {
+    /// The baseline in microseconds, if this is the report of the `baseline` workload: the median
+    /// time of a `commit`.
+    pub fn baseline_us(&self) -> Option<f64> {
         Some(self.rows.iter().find(|row| row.measure == "commit")?.latency?.p50)
     }
 
-    /// Also shows every latency as a multiple of the floor.
-    pub fn compare_with_floor(&mut self, floor_us: f64) {
+    /// Also shows every latency as a multiple of the baseline.
+    pub fn compare_with_baseline(&mut self, baseline_us: f64) {
         for row in &mut self.rows {
-            row.floors = row.latency.map(|latency| latency.over(floor_us));
+            row.baselines = row.latency.map(|latency| latency.over(baseline_us));
         }
     }
 
@@ -117,7 +117,7 @@ impl Report {
         let mut rows = vec![HEADER.map(str::to_owned)];
         for row in &self.rows {
             rows.push(line(row));
-            rows.extend(row.floors.map(|floors| floor_line(&floors)));
+            rows.extend(row.baselines.map(|baselines| baseline_line(&baselines)));
         }
         format!("{}\n{}", self.title(), align_columns(&rows))
     }
@@ -160,10 +160,10 @@ impl Report {
         let (over, rate) = (self.setup.over.unwrap_or_default(), number(self.setup.rate));
         let line = |row: &Row| {
             let Row { measure, outcome, count, .. } = row;
-            let [latency, floors] = [row.latency, row.floors].map(percentiles);
+            let [latency, baselines] = [row.latency, row.baselines].map(percentiles);
             format!(
                 "{workload},{over},{clients},{connections},{pace},{rate},{resources},{ttl_s:.3},\
-                 {duration_s:.3},{measure},{outcome},{count},{},{latency},{floors}",
+                 {duration_s:.3},{measure},{outcome},{count},{},{latency},{baselines}",
                 number(row.per_second)
             )
         };
@@ -180,10 +180,10 @@ fn line(row: &Row) -> [String; 9] {
     [row.measure.into(), row.outcome.into(), count.to_string(), rate, p50, p90, p99, p999, max]
 }
 
-fn floor_line(floors: &Percentiles) -> [String; 9] {
-    let [p50, p90, p99, p999, max] = floors.all().map(|times| format!("{times:.1}x"));
+fn baseline_line(baselines: &Percentiles) -> [String; 9] {
+    let [p50, p90, p99, p999, max] = baselines.all().map(|times| format!("{times:.1}x"));
     let empty = String::new;
-    [empty(), "/ floor".to_owned(), empty(), empty(), p50, p90, p99, p999, max]
+    [empty(), "/ baseline".to_owned(), empty(), empty(), p50, p90, p99, p999, max]
 }
 
 /// Formats microseconds with three significant digits.
@@ -242,15 +242,15 @@ mod tests {
             count: 1,
             per_second: None,
             latency: None,
-            floors: None,
+            baselines: None,
         };
         let timed = Row { latency: Some(percentiles), ..row.clone() };
-        let mut report = Report::for_floor(vec![row, timed], Duration::from_secs(1));
-        report.compare_with_floor(2.0);
+        let mut report = Report::for_baseline(vec![row, timed], Duration::from_secs(1));
+        report.compare_with_baseline(2.0);
         let fields = CSV_HEADER.split(',').count();
         for line in report.csv().lines() {
             assert_eq!(line.split(',').count(), fields, "{line}");
         }
-        assert!(report.text().contains("2.5x"), "5 us are two and a half floors");
+        assert!(report.text().contains("2.5x"), "5 us are two and a half baselines");
     }
 }

@@ -16,7 +16,7 @@ use crate::error::Error;
 #[serde(rename_all = "kebab-case")]
 pub enum Workload {
     /// The shortest time of a durable commit: one fdatasync and two round trips, without a cluster
-    Floor,
+    Baseline,
     /// Acquire and release resources without contention
     Pair,
     /// Time from a release to the next grant, with many clients per resource

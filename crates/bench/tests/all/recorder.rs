@@ -25,8 +25,8 @@ fn percentiles_are_accurate_to_a_thousandth() {
     {
         assert!(is_close(got, wanted), "{got} for {wanted}");
     }
-    let floors = latency.over(250.0);
-    assert!(is_close(floors.p50, 20.0) && is_close(floors.max, 40.0), "{floors:?}");
+    let baselines = latency.over(250.0);
+    assert!(is_close(baselines.p50, 20.0) && is_close(baselines.max, 40.0), "{baselines:?}");
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::{FutureExt, LocalBoxFuture};
 use leasehold_bench::report::CSV_HEADER;
 use leasehold_bench::{
-    Error, KillableCluster, Report, Settings, Target, Transport, Workload, floor,
+    Error, KillableCluster, Report, Settings, Target, Transport, Workload, baseline,
 };
 use serde::Serialize;
 
@@ -30,9 +30,9 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// Every operation is counted, and none is retried. Each outcome (ok, or the reason for the
 /// failure) has a row with its own percentiles.
 ///
-/// With --floor, or with the workload floor, each latency is also shown as a multiple of the floor:
-/// the shortest time of one durable commit on this machine, which is one fdatasync and two round
-/// trips. An acquire-release pair takes two commits.
+/// With --baseline, or with the workload baseline, each latency is also shown as a multiple of the
+/// baseline: the shortest time of one durable commit on this machine, which is one fdatasync and
+/// two round trips. An acquire-release pair takes two commits.
 ///
 /// Exits with 69 if the cluster does not respond, or if all operations of a workload fail.
 ///
@@ -40,22 +40,22 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
-  leasehold bench floor pair
-  leasehold bench pair --clients 256 --over library,session,unary,http --floor
+  leasehold bench baseline pair
+  leasehold bench pair --clients 256 --over library,session,unary,http --baseline
   leasehold bench pair --rate 20000 --duration 30s
   leasehold bench handover queue --clients 64
   leasehold bench hold --resources 100000 --clients 1000 --ttl 10s --duration 60s
   leasehold bench failover --kills 100 --json failover.json
-  leasehold bench floor --data-dir /var/lib/leasehold
+  leasehold bench baseline --data-dir /var/lib/leasehold
   leasehold --output csv bench pair renew store > figures.csv
   leasehold --endpoints 10.0.0.1:7100,10.0.0.2:7100 --store 10.0.0.9:7300 bench pair store")]
 pub(crate) struct BenchArgs {
     /// Workloads to run
     #[arg(value_enum, required = true, value_name = "WORKLOAD")]
     workloads: Vec<Workload>,
-    /// First measure the floor: the shortest time of a durable commit on the disk of --data-dir
+    /// First measure the baseline: the shortest time of a durable commit on the disk of --data-dir
     #[arg(long)]
-    floor: bool,
+    baseline: bool,
     /// Transport for the requests; if several are given, each is measured in turn
     #[arg(long, value_delimiter = ',', default_value = "session", value_name = "WAY,...")]
     over: Vec<Transport>,
@@ -77,16 +77,16 @@ pub(crate) struct BenchArgs {
 #[derive(Debug, Serialize)]
 struct Document {
     version: &'static str,
-    /// The floor in microseconds, if it was measured.
-    floor_us: Option<f64>,
+    /// The baseline in microseconds, if it was measured.
+    baseline_us: Option<f64>,
     runs: Vec<Report>,
 }
 
 impl Document {
     /// Prints a report, and keeps it.
     fn add(&mut self, format: Format, mut report: Report) -> Result<(), Failure> {
-        if let Some(floor_us) = self.floor_us {
-            report.compare_with_floor(floor_us);
+        if let Some(baseline_us) = self.baseline_us {
+            report.compare_with_baseline(baseline_us);
         }
         match format {
             Format::Text => print_line(&format!("{}\n", report.text()))?,
@@ -109,7 +109,7 @@ pub(super) async fn run(common: &Common, args: &BenchArgs) -> Result<Exit, Failu
     let file = args.json.as_deref().map(create).transpose()?;
     let mut signals = signals::catch_termination()?;
     let mut document =
-        Document { version: env!("CARGO_PKG_VERSION"), floor_us: None, runs: Vec::new() };
+        Document { version: env!("CARGO_PKG_VERSION"), baseline_us: None, runs: Vec::new() };
     let outcome = tokio::select! {
         outcome = measure(common, args, &plan, &mut document) => outcome.map(|()| Exit::Done),
         signal = signals.next() => Ok(Exit::signalled(signal.as_raw())),
@@ -128,7 +128,7 @@ fn plan(common: &Common, args: &BenchArgs) -> Result<Vec<(Workload, Settings)>, 
         common.store.first().map(|_| common.store_client("")).transpose()?;
     }
     let mut plan = Vec::new();
-    for &workload in args.workloads.iter().filter(|it| **it != Workload::Floor) {
+    for &workload in args.workloads.iter().filter(|it| **it != Workload::Baseline) {
         if is_given && workload == Workload::Failover {
             return Err(Failure::usage(
                 "failover kills nodes, so it runs only on its own cluster: omit --endpoints and \
@@ -164,9 +164,9 @@ async fn measure(
         Some(parent) => tempfile::TempDir::with_prefix_in("leasehold-bench-", parent)
             .map_err(|error| Failure::usage(format!("--data-dir {}: {error}", parent.display())))?,
     };
-    if args.floor || args.workloads.contains(&Workload::Floor) {
-        let report = measure_floor(directory.path().to_owned(), args.settings.duration).await?;
-        document.floor_us = report.floor_us();
+    if args.baseline || args.workloads.contains(&Workload::Baseline) {
+        let report = measure_baseline(directory.path().to_owned(), args.settings.duration).await?;
+        document.baseline_us = report.baseline_us();
         document.add(common.output, report)?;
     }
     if plan.is_empty() {
@@ -197,14 +197,15 @@ async fn measure(
     outcome
 }
 
-async fn measure_floor(directory: PathBuf, duration: Duration) -> Result<Report, Failure> {
+async fn measure_baseline(directory: PathBuf, duration: Duration) -> Result<Report, Failure> {
     if os::is_in_memory(&directory) {
         say(
             "leasehold: the data directory is in memory, so fsyncs take no time; set --data-dir to \
              a directory on a disk",
         );
     }
-    let measured = tokio::task::spawn_blocking(move || floor::measure(&directory, duration)).await;
+    let measured =
+        tokio::task::spawn_blocking(move || baseline::measure(&directory, duration)).await;
     Ok(measured.map_err(Failure::from_error)??)
 }
 

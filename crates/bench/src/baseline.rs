@@ -1,4 +1,4 @@
-//! Measures the *floor*: the shortest possible time of a durable commit by a majority on this
+//! Measures the *baseline*: the shortest possible time of a durable commit by a majority on this
 //! machine. It is the sum of one small write with `fdatasync`, a round trip from client to leader,
 //! and a round trip from leader to follower.
 //!
@@ -49,7 +49,7 @@ pub fn measure(directory: &Path, duration: Duration) -> io::Result<Report> {
             break;
         }
     }
-    Ok(Report::for_floor(recorder.read(), duration))
+    Ok(Report::for_baseline(recorder.read(), duration))
 }
 
 /// Opens a connection to an echo server, which runs on its own thread until the connection is
