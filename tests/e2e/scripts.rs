@@ -39,6 +39,21 @@ async fn an_expected_skip_is_reported_only_on_a_terminal() {
 }
 
 #[tokio::test]
+async fn dev_greets_with_its_addresses_only_on_a_terminal() {
+    let cluster = stable_cluster(1).await;
+    let dev =
+        "leasehold dev --nodes 1 -- printenv LEASEHOLD_ENDPOINTS LEASEHOLD_STORE LEASEHOLD_UI";
+    let (code, said) = sh(&cluster, dev);
+    assert_eq!((code, said.lines().count()), (0, 3), "{said}");
+
+    let (_, said) = sh(&cluster, &format!("launch terminal sh -c '{dev} 2>&1'"));
+    let lines = Vec::from_iter(said.lines().map(str::trim));
+    let [greeting, nodes, store, ui, printed @ ..] = &lines[..] else { panic!("{said}") };
+    assert!(greeting.contains("until printenv exits"), "{said}");
+    assert_eq!([nodes, store, ui].map(|line| line.rsplit(' ').next().unwrap()), printed, "{said}");
+}
+
+#[tokio::test]
 async fn successful_backups_write_nothing_to_a_stderr_that_is_no_terminal() {
     let cluster = stable_cluster(1).await;
     let script =

@@ -1,6 +1,6 @@
 //! `leasehold dev`: a local cluster for development.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 
@@ -16,7 +16,7 @@ use crate::dev::child::pid_of;
 use crate::dev::cluster::Cluster;
 use crate::dev::control;
 use crate::exit::{Exit, Failure};
-use crate::output::{Show, say};
+use crate::output::{Show, say, say_if_interactive};
 use crate::process::{report_spawn_error, shell_status};
 use crate::signals::{self, Signals};
 
@@ -35,8 +35,8 @@ Ctrl-C stops the cluster.";
 ///
 /// Starts lease nodes and a store on free ports of 127.0.0.1. With CMD, runs CMD with
 /// LEASEHOLD_ENDPOINTS and LEASEHOLD_STORE set, then stops the cluster and exits with CMD's status.
-/// Without CMD, prints commands to try and runs until Ctrl-C. LEASEHOLD_UI is the URL of the
-/// cluster's web UI.
+/// If stderr is a terminal, it first prints the addresses there. Without CMD, prints commands to
+/// try and runs until Ctrl-C. LEASEHOLD_UI is the URL of the cluster's web UI.
 ///
 /// Tokens have 16 digits, as in production. A new cluster's tokens are larger than those of earlier
 /// runs.
@@ -103,6 +103,16 @@ impl ConnectionInfo {
             ("LEASEHOLD_CLUSTER_ID", None),
         ]
     }
+
+    /// Tells a person what has started, because the prompt of a new shell looks like the old one.
+    fn greeting(&self, program: &OsStr) -> String {
+        let Self { endpoints, store, ui, .. } = self;
+        format!(
+            "A Leasehold cluster runs until {program} exits. Its addresses are set in the \
+             environment:\n  Nodes   {endpoints}\n  Store   {store}\n  Web UI  {ui}",
+            program = program.display()
+        )
+    }
 }
 
 impl Show for ConnectionInfo {
@@ -146,6 +156,7 @@ pub(crate) async fn run(common: &Common, args: &DevArgs) -> Result<Exit, Failure
     let addresses = ConnectionInfo { endpoints, store, ui, data_dir, ca, cert, key };
     let work = async {
         if let Some((program, arguments)) = args.command.split_first() {
+            say_if_interactive(&addresses.greeting(program));
             return run_command(program, arguments, &addresses, &mut signals).await;
         }
         common.output.show(&addresses)?;
