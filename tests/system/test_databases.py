@@ -50,9 +50,6 @@ class Database:
 
         setattr(connection, self.sending_method, send_after_hook)
 
-    def delete(self, row):
-        sql(self.connect(), f"delete from accounts where id = {row}")
-
 
 def sql(fence, statement):
     cursor = fence.connection.cursor()
@@ -76,7 +73,7 @@ class SQLite(Database):
 
     def __init__(self, directory):
         self.options = {"path": directory / "bank.db"}
-        sql(self.connect(), TABLE)
+        self.connect().connection.executescript(TABLE + block(DOCUMENT, "raise(abort"))
 
     def before_each_statement(self, connection, hook):
         connection.execute("pragma synchronous = off")
@@ -91,7 +88,7 @@ class MySQL(Database):
     def __init__(self, directory):
         socket, setup = directory / "mysql.socket", directory / "setup.sql"
         self.options = {"unix_socket": str(socket), "user": "root", "database": "bank", "ssl_disabled": True}
-        setup.write_text(f"create database bank;\nuse bank;\n{TABLE}")
+        setup.write_text(f"create database bank;\nuse bank;\n{TABLE}{block(DOCUMENT, 'signal sqlstate')}")
         # The options after `--datadir` only save time.
         command = [
             SERVERS / "mysqld",
@@ -114,9 +111,9 @@ class MySQL(Database):
 class Redis(Database):
     statements, sending_method = 2, "execute_command"
     without_fenced_read = [
-        ("redis.call('HSET', KEYS[1], 'fence', token)", ""),
-        ("ARGV[2]", "ARGV[2], 'fence', ARGV[1]"),
-        ("redis.call('HGET', KEYS[1], 'fence') ~=", "(redis.call('HGET', KEYS[1], 'fence') or '0') >"),
+        ("redis.call('SET', KEYS[2], token)", ""),
+        ("return 1", "redis.call('SET', KEYS[2], ARGV[1]) return 1"),
+        ("redis.call('GET', KEYS[2]) ~=", "(redis.call('GET', KEYS[2]) or '0') >"),
     ]
 
     def __init__(self, directory):
@@ -124,9 +121,6 @@ class Redis(Database):
         self.options = {"unix_socket_path": str(socket), "socket_timeout": TIMEOUT}
         server = Process(directory, "redis", [SERVERS / "redis-server", "--port", 0, "--unixsocket", socket, "--dir", directory])
         wait_for(lambda: "Ready to accept connections" in server.output(), "Redis", server)
-
-    def delete(self, row):
-        self.connect().connection.delete(f"account:{row}")
 
 
 @pytest.fixture(scope="module")
@@ -246,13 +240,28 @@ def test_only_a_new_lease_stops_a_delayed_write(database, tokens):
     assert fence.read(row, new) == 1 and not fence.write(row, old, 2)
 
 
-def test_a_row_is_fenced_until_it_is_deleted(database, tokens):
+def test_a_fence_protects_only_its_own_row(database, tokens):
     old, new = tokens
     fence, row, other = database.connect(), next(ROWS), next(ROWS)
     assert fence.read(other, old) == fence.read(row, new) == 0 and fence.read(row, old) is None
     assert fence.write(other, old, 1) and fence.read(row, new) == 0
-    database.delete(row)
-    assert fence.read(row, old) == 0 and fence.write(row, old, 1)
+
+
+def test_a_row_with_a_mark_cannot_be_deleted(sql_database, tokens):
+    old, new = tokens
+    fence, row = sql_database.connect(), next(ROWS)
+    assert fence.read(row, new) == 0
+    with pytest.raises((sqlite3.Error, pymysql.Error), match="this row holds a fence"):
+        sql(fence, f"delete from accounts where id = {row} and fence = {new}")
+    assert fence.read(row, old) is None and not fence.write(row, old, 1)
+
+
+def test_the_mark_outlives_a_deleted_hash(redis, tokens):
+    old, new = tokens
+    fence, row = redis.connect(), next(ROWS)
+    assert fence.read(row, new) == 0 and fence.write(row, new, 1)
+    assert fence.connection.delete(f"account:{row}") == 1
+    assert fence.read(row, old) is None and not fence.write(row, old, 1)
 
 
 def test_the_module_cannot_be_given_a_connection_without_autocommit(sqlite, mysql):
