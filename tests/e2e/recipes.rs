@@ -319,18 +319,20 @@ async fn the_quick_start_has_the_output_that_the_readme_shows() {
     let output = text(&output);
     let statuses: Vec<_> = output.lines().filter(|line| line.parse::<u8>().is_ok()).collect();
     assert_eq!(statuses, expected, "{output}");
-    let block = shell_blocks(&readme).find(|block| block.starts_with("leasehold history"));
-    let output = text(&shell(&cluster, block.expect("it is there")));
-    assert!(output.contains("refused a late write") && output.contains("CLOCK RATE"), "{output}");
+    assert!(output.contains("refused a late write"), "{output}");
 }
 
 #[tokio::test]
-async fn the_lock_example_of_the_readme_writes_under_a_lease() {
+async fn the_first_example_of_the_readme_runs_a_job_under_a_lease() {
     let cluster = Cluster::start(1).await;
     let readme = document("README.md");
     let first =
         shell_blocks(&readme).find(|it| it.starts_with("leasehold lock")).expect("it is there");
-    let output = shell(&cluster, &format!("{first}leasehold data get jobs/report status"));
+    let job = "#!/bin/sh\nleasehold data put jobs/report status done\n";
+    write_script(&cluster.directory().join("report.sh"), job);
+    let directory = cluster.directory().display();
+    let output =
+        shell(&cluster, &format!("cd {directory}\n{first}leasehold data get jobs/report status"));
     assert_eq!(text(&output), "done", "{output:?}");
 }
 

@@ -39,8 +39,9 @@ def assert_pays_until_a_later_holder_has_fenced(primary, cluster, *command):
     assert primary.sql("select balance from accounts") == [(2,)]
 
 
-def test_the_first_program_of_the_manual_pays_unless_a_later_holder_has_fenced(primary, cluster):
-    program = block("postgresql.md", "# pay.py")
+@pytest.mark.parametrize("document", ["../README.md", "postgresql.md"])
+def test_the_first_program_of_the_manual_pays_unless_a_later_holder_has_fenced(primary, cluster, document):
+    program = block(document, "# pay.py")
     assert_pays_until_a_later_holder_has_fenced(primary, cluster, ROOT / "target/python-client/bin/python", "-c", program)
 
 
