@@ -70,6 +70,6 @@ def test_the_book_builds_without_warnings_and_has_no_broken_link(directory):
     run("lychee", "--offline", "--include-fragments", "--no-progress", "--root-dir", directory / "book", *directory.glob("book/**/*.html"))
 
 
-def test_the_tutorial_commands_print_the_documented_output():
+def test_the_tutorial_commands_print_the_documented_output(directory):
     variables = os.environ | {"PATH": f"{LEASEHOLD.parent}:{os.environ['PATH']}"}
-    follow_console("tutorial.md", lambda script: run(LEASEHOLD, "dev", "--", "bash", "-c", script, env=variables))
+    follow_console("tutorial.md", lambda script: run(LEASEHOLD, "dev", "--", "bash", "-c", script, env=variables, cwd=directory))

@@ -67,10 +67,13 @@ def follow_console(document, shell):
 
     `shell` runs a script with bash, and returns its output.
     """
-    steps = [step.partition("\n") for step in re.split(r"(?m)^\$ ", "".join(blocks(document, "console")))[1:]]
-    output = shell("exec 2>&1\n" + "".join(f"{command}\necho @@\n" for command, _, _ in steps))
+    # A command is one line, or ends with a here-document.
+    _, *parts = re.split(r"(?m)^\$ (.*<<'END'\n(?s:.*?)\nEND|.*)\n", "".join(blocks(document, "console")))
+    steps = list(zip(parts[::2], parts[1::2], strict=True))
+    # `set -m` gives the script the job control of a terminal.
+    output = shell("exec 2>&1\nset -m\n" + "".join(f"{command}\necho @@\n" for command, _ in steps))
     expect(steps, f"{document} has no commands")
-    for (command, _, shown), printed in zip(steps, output.split("@@\n")[:-1], strict=True):
+    for (command, shown), printed in zip(steps, output.split("@@\n")[:-1], strict=True):
         pattern = ".*".join(re.escape(part.strip()) for part in shown.split("..."))
         expect(re.search(pattern, printed, re.DOTALL), f"$ {command}\n{printed}")
 
