@@ -12,10 +12,10 @@
 # machine is an admin. docker-compose.tls.yml adds TLS.
 # `leasehold server --help` explains the variables LEASEHOLD__*.
 #
-# Back up. Move earlier files away first, because the shell empties them even if the backup fails:
+# Back up. Only a complete backup replaces the previous one:
 #
-#   (umask 077; docker compose exec -T lease-1 leasehold cluster backup - > cluster.backup)
-#   (umask 077; docker compose exec -T lease-1 leasehold data backup - > store.backup)
+#   (umask 077; docker compose exec -T lease-1 leasehold cluster backup - > cluster.new && mv cluster.new cluster.backup)
+#   (umask 077; docker compose exec -T lease-1 leasehold data backup - > store.new && mv store.new store.backup)
 #
 # Run the commands that `status` prints with `docker compose exec -T lease-1` before them. If it tells you to move the files out
 # of a node's data directory, delete that volume. Its name begins with the name of this directory:

@@ -282,7 +282,7 @@ class TestWithTls:
     def test_backups_restore_the_cluster_and_the_store(self, client):
         client.run("cluster", "set", "claims_max", 54321)
         client.run("lock", "compose/saved", "--", client.binary, "data", "put", "compose/saved", "owner", "me")
-        # As the header says, because an earlier test's file would keep its mode.
+        # An earlier test has left a file with another mode.
         shell("rm -f ./*.backup")
         shell(documented("cluster backup"))
         assert {file.stat().st_mode & 0o777 for file in Path().glob("*.backup")} == {0o600}

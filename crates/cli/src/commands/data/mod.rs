@@ -116,7 +116,7 @@ Examples:
 Examples:
   leasehold data backup store.backup
   leasehold data backup /var/backups/leasehold --keep 30
-  (umask 077; leasehold data backup - | gzip > store.backup.gz)")]
+  (umask 077; set -C; leasehold data backup - | gzip > store.backup.gz)    # overwrites nothing")]
     Backup(TargetArgs),
     /// Restore a backup into a running, empty store, and bind it to the cluster in --endpoints
     ///
