@@ -3,7 +3,7 @@
 package leasehold_test
 
 // The invariants of the model-based test. They come from "How a lease ends" in README.md and docs/clients.md, and from
-// the rules in docs/http.md. The oracle sees only the time, the messages and the public API.
+// docs/reference/client-rules.md. The oracle sees only the time, the messages and the public API.
 
 import (
 	"bytes"

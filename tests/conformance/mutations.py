@@ -20,7 +20,7 @@ HERE = Path(__file__).resolve().parent
 LIBRARY = HERE.parents[1] / "clients" / "go"
 # With the flags of the driver's build, which has filled the cache.
 GO = {"CC": "gcc"} | os.environ | {"CGO_ENABLED": "1", "GOFLAGS": GO_RACE, "GOPROXY": "off", "GOTOOLCHAIN": "local"}
-# Used instead of a rule number for the rules of docs/shards.md.
+# Used instead of a rule number for the rules of docs/reference/shards.md.
 SHARDS = "S"
 
 

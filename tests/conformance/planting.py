@@ -19,7 +19,7 @@ _building = threading.Lock()
 
 
 class Bug(NamedTuple):
-    """`text` occurs in `file` exactly once. `rule` is one of the rules in docs/http.md. Without a `scenario`, the gate's sequences run.
+    """`text` occurs in `file` exactly once. `rule` is a rule in docs/reference/client-rules.md. Without a `scenario`, the gate's sequences run.
 
     `rows` selects rows of the table in inputs.py.
     """

@@ -20,7 +20,7 @@ class Holder:
         token: The fencing token of its lease.
         note: The holder's note, such as its address. Empty if there is none.
         slot: The number of its slot, or None for other kinds of leases.
-        revoked: Whether it was revokeds lease, which therefore ends soon. `observe` does not report this.
+        revoked: Whether an operator has revoked its lease, which therefore ends soon. `observe` does not report this.
     """
 
     name: str

@@ -24,7 +24,7 @@ def copy_recipe(directory, file):
 
 
 def test_the_examples_run_and_pass_strict_type_checking(directory):
-    examples = {block for block in python_blocks("../README.md", "clients.md", GUIDE) if "leasehold_client" in block}
+    examples = {block for block in python_blocks("clients.md", GUIDE) if "leasehold_client" in block}
     # Code blocks that begin with a file name are tested separately.
     examples = {block for block in examples if not block.startswith("# ")}
     assert len(examples) >= 2

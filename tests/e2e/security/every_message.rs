@@ -1,5 +1,5 @@
 //! A table of all messages that a client can send, and the permissions that they need. It follows
-//! `docs/security.md`, and not the table that the servers use.
+//! `docs/reference/access.md`, and not the table that the servers use.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

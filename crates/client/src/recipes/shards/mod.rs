@@ -1,4 +1,4 @@
-//! Spreads shards over workers. `docs/shards.md` has the rules, which the Go library follows too.
+//! Spreads shards over workers. `docs/reference/shards.md` has the rules, which Go follows too.
 //!
 //! A shard is a slot of a semaphore. The [`balancer`] decides how many slots this worker holds.
 //! [`membership`] tells it about the other workers, and [`worker`] performs its actions.

@@ -1,5 +1,5 @@
-//! Random access files, and a model of what they allow. The model follows `docs/security.md`, and
-//! shares no code with the servers.
+//! Random access files, and a model of what they allow. The model follows
+//! `docs/reference/access.md`, and shares no code with the servers.
 
 use std::fmt;
 
