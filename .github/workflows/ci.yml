@@ -19,17 +19,17 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        runner: [ubuntu-24.04, ubuntu-24.04-arm, macos-15]
+        runner: [ubuntu-24.04, ubuntu-24.04-arm, macos-26]
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 45
     env:
       RUSTUP_TOOLCHAIN: 1.100.1
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with: { persist-credentials: false }
-      - uses: actions/setup-go@v6
+      - uses: actions/setup-go@v7
         with: { go-version-file: clients/go/go.mod, cache: false }
-      - uses: actions/setup-python@v6
+      - uses: actions/setup-python@v7
         with: { python-version: "3.11" }
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - uses: Swatinem/rust-cache@v2
@@ -42,14 +42,14 @@ jobs:
           sed -n '/^from leasehold_client/,/put(/p' README.md > target/example.py
           target/debug/leasehold dev -- sh -ec 'python target/example.py; target/debug/leasehold data get jobs/report status'
       - if: matrix.runner == 'ubuntu-24.04'
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with: { name: linux-binary, path: target/debug/leasehold, retention-days: 1 }
 
   windows-rust:
     runs-on: windows-2025
     timeout-minutes: 30
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with: { persist-credentials: false }
       - run: rustup toolchain install 1.100.1 --profile minimal
       - uses: Swatinem/rust-cache@v2
@@ -62,13 +62,13 @@ jobs:
     runs-on: windows-2025
     timeout-minutes: 20
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with: { persist-credentials: false }
-      - uses: actions/setup-go@v6
+      - uses: actions/setup-go@v7
         with: { go-version-file: clients/go/go.mod, cache: false }
-      - uses: actions/download-artifact@v5
+      - uses: actions/download-artifact@v8
         with: { name: linux-binary }
-      - uses: Vampire/setup-wsl@v6
+      - uses: Vampire/setup-wsl@v7
         with: { distribution: Ubuntu-24.04 }
       - run: go -C clients/go test ./internal/...
       - run: go -C clients/go test -c -o ../../client.exe

@@ -18,12 +18,12 @@ jobs:
       # Pinned, because lints and the instruction counts of benchmarks/cost depend on the compiler.
       RUSTUP_TOOLCHAIN: 1.100.1
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         # The suite `upgrade` builds the previous release from the history.
         with: { persist-credentials: false, fetch-depth: 0 }
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with: { init-shell: none }
-      - uses: actions/cache@v4
+      - uses: actions/cache@v6
         with:
           key: ${{ inputs.part }}-${{ env.RUSTUP_TOOLCHAIN }}-${{ hashFiles('Cargo.*', 'clients/python/Cargo.*') }}
           path: |
@@ -47,5 +47,5 @@ jobs:
       - name: Let the cache action read the files
         run: sudo chown -R "$USER" . "$HOME/.cargo"
       - if: failure()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with: { name: "logs of ${{ inputs.part }}", path: target/suites/*.log }

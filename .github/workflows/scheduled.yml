@@ -17,7 +17,7 @@ jobs:
         manifest: [Cargo.toml, clients/python/Cargo.toml]
     runs-on: ubuntu-24.04
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with: { persist-credentials: false }
       - uses: EmbarkStudios/cargo-deny-action@v2
         with: { command: check advisories, manifest-path: "${{ matrix.manifest }}", rust-version: 1.100.1 }

@@ -1,9 +1,11 @@
-"""Tries the owner's commands of CONTRIBUTING.md on a copy of the repository. It uploads nothing."""
+"""Tries the owner's commands of CONTRIBUTING.md on a copy of the repository. It uploads only to a fake registry."""
 
 import json
 import os
 import re
 import shutil
+import threading
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
@@ -66,10 +68,90 @@ def test_only_a_tagged_release_with_an_address_and_unchanged_files_is_published(
     assert "does not have the tag" in refusal("go")
     version = json.loads((copy / "clients/node/package.json").read_text())["version"]
     run("sh", "-ec", f"git tag v{version}; git init --bare target/remote; git remote add origin target/remote", cwd=copy)
-    assert "CREDENTIAL is not set" in refusal("npm", CREDENTIAL="")
-    assert "Download them again" in refusal("npm", CREDENTIAL="a-token")
+    assert "CREDENTIAL is not set" in refusal("pypi", CREDENTIAL="")
+    assert "Download them again" in refusal("npm")
     run(copy / "deploy/publish", "go")
     assert run("git", "tag", cwd=copy / "target/remote") == f"clients/go/v{version}\n"
+
+
+class NpmRegistry(BaseHTTPRequestHandler):
+    """Plays npm's registry, and GitHub's issuer of OIDC tokens. The server records the credential of each upload."""
+
+    def answer(self, status, **body):
+        self.send_response(status)
+        self.end_headers()
+        self.wfile.write(json.dumps(body).encode())
+
+    def do_GET(self):
+        self.answer(200 if self.path.startswith("/issuer") else 404, value="of-the-job")
+
+    def do_POST(self):
+        trusted = self.server.has_trusted_publisher and self.headers["Authorization"] == "Bearer of-the-job"
+        self.answer(200 if trusted else 404, token="exchanged")
+
+    def do_PUT(self):
+        self.rfile.read(int(self.headers["Content-Length"]))
+        self.server.uploads.append(self.headers["Authorization"])
+        self.answer(200)
+
+
+@pytest.fixture
+def registry():
+    with ThreadingHTTPServer(("127.0.0.1", 0), NpmRegistry) as server:
+        server.uploads, server.has_trusted_publisher, server.address = [], False, f"127.0.0.1:{server.server_port}"
+        threading.Thread(target=server.serve_forever).start()
+        yield server
+        server.shutdown()
+
+
+@pytest.fixture
+def publish_to_npm(copy, registry):
+    """Returns a function that runs `deploy/publish npm` with only these variables. The package has no code."""
+    run(copy / "deploy/set-address", URL, f"--maven-group={GROUP}")
+    version = json.loads((copy / "clients/node/package.json").read_text())["version"]
+    script = f"""git tag v{version}; mkdir -p target/dist package; cp clients/node/package.json package; cd target/dist
+        tar -czf leasehold-client-{version}.tgz -C ../.. package; sha256sum *.tgz > SHA256SUMS"""
+    run("sh", "-ec", script, cwd=copy)
+    base = {
+        "PATH": f"{copy}/bin:{ROOT}/target/node/bin:{os.environ['PATH']}",
+        "HOME": str(copy),
+        "npm_config_registry": f"http://{registry.address}/",
+        "npm_config_update_notifier": "false",
+    }
+    return lambda **variables: attempt(copy / "deploy/publish", "npm", env=base | variables)
+
+
+def test_the_owner_uploads_the_first_version_to_npm_after_a_login(copy, registry, publish_to_npm):
+    done = publish_to_npm()
+    assert done.returncode == 1 and "run 'npm login'" in done.stderr, done
+    (copy / ".npmrc").write_text(f"//{registry.address}/:_authToken=of-the-login\n")
+    done = publish_to_npm()
+    assert (done.returncode, registry.uploads) == (0, ["Bearer of-the-login"]), done
+
+
+def test_the_workflow_uploads_to_npm_as_a_trusted_publisher_or_says_what_is_missing(copy, registry, publish_to_npm):
+    job = {
+        "GITHUB_ACTIONS": "true",
+        "GITHUB_SERVER_URL": "https://git.example.org",
+        "GITHUB_REPOSITORY": "Owner/locks",
+        "ACTIONS_ID_TOKEN_REQUEST_URL": f"http://{registry.address}/issuer",
+        "ACTIONS_ID_TOKEN_REQUEST_TOKEN": "of-the-runner",
+    }
+
+    def refusal(**changes):
+        done = publish_to_npm(**job | changes)
+        assert done.returncode == 1 and not registry.uploads, done
+        return done.stderr
+
+    assert "needs a trusted publisher" in refusal()
+    registry.has_trusted_publisher = True
+    assert "id-token: write" in refusal(ACTIONS_ID_TOKEN_REQUEST_URL="")
+    assert "expects exactly git+https://git.example.org/owner/locks.git" in refusal(GITHUB_REPOSITORY="owner/locks")
+    run("sh", "-ec", "mkdir bin; printf '#!/bin/sh\\necho 10.9.9' > bin/npm; chmod +x bin/npm", cwd=copy)
+    assert "npm is 10.9.9" in refusal()
+    (copy / "bin/npm").unlink()
+    done = publish_to_npm(**job)
+    assert (done.returncode, registry.uploads) == (0, ["Bearer exchanged"]), done
 
 
 def test_the_docker_build_gets_all_sources(copy):
