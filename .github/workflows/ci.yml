@@ -39,7 +39,7 @@ jobs:
       - name: Run the README's example for Python
         run: |
           pip install ./clients/python
-          sed -n '/^from leasehold_client/,/put(/p' README.md > target/example.py
+          sed -n '/^from leasehold_client/,/put(/p' docs/clients.md > target/example.py
           target/debug/leasehold dev -- sh -ec 'python target/example.py; target/debug/leasehold data get jobs/report status'
       - if: matrix.runner == 'ubuntu-24.04'
         uses: actions/upload-artifact@v7
