@@ -36,7 +36,7 @@ jobs:
       - run: cargo demo
       - run: cargo test --workspace
       - run: clients/go/test target/debug/leasehold
-      - name: Run the README's example for Python
+      - name: Run the manual's example for Python
         run: |
           pip install ./clients/python
           sed -n '/^from leasehold_client/,/put(/p' docs/clients.md > target/example.py
