@@ -88,7 +88,7 @@ class MySQL(Database):
     def __init__(self, directory):
         socket, setup = directory / "mysql.socket", directory / "setup.sql"
         self.options = {"unix_socket": str(socket), "user": "root", "database": "bank", "ssl_disabled": True}
-        setup.write_text(f"create database bank;\nuse bank;\n{TABLE}{block(DOCUMENT, 'signal sqlstate')}")
+        setup.write_text(f"create database bank;\nuse bank;\n{TABLE}")
         # The options after `--datadir` only save time.
         command = [
             SERVERS / "mysqld",
@@ -106,6 +106,7 @@ class MySQL(Database):
         run(*command, "--initialize-insecure", f"--init-file={setup}", timeout=TIMEOUT)
         server = Process(directory, "mysql", [*command, "--skip-networking", "--mysqlx=off", f"--socket={socket}"])
         wait_for(lambda: "ready for connections" in server.output(), "MySQL", server)
+        sql(self.connect(), block(DOCUMENT, "signal sqlstate"))
 
 
 class Redis(Database):
