@@ -5,6 +5,7 @@ Needs MySQL and Redis in target/databases.
 
 import concurrent.futures
 import contextlib
+import functools
 import itertools
 import os
 import queue
@@ -77,7 +78,8 @@ class SQLite(Database):
 
     def before_each_statement(self, connection, hook):
         connection.execute("pragma synchronous = off")
-        connection.set_trace_callback(lambda _: hook())
+        # SQLite reports a statement again for each of its triggers.
+        connection.set_trace_callback(functools.cache(lambda _statement: hook()))
 
 
 class MySQL(Database):
@@ -248,12 +250,13 @@ def test_a_fence_protects_only_its_own_row(database, tokens):
     assert fence.write(other, old, 1) and fence.read(row, new) == 0
 
 
-def test_a_row_with_a_mark_cannot_be_deleted(sql_database, tokens):
+@pytest.mark.parametrize("statement", ["delete from accounts where id = {}", "replace into accounts (id) values ({})"])
+def test_a_row_with_a_mark_cannot_be_deleted_or_replaced(sql_database, tokens, statement):
     old, new = tokens
     fence, row = sql_database.connect(), next(ROWS)
     assert fence.read(row, new) == 0
     with pytest.raises((sqlite3.Error, pymysql.Error), match="this row holds a fence"):
-        sql(fence, f"delete from accounts where id = {row} and fence = {new}")
+        sql(fence, statement.format(row))
     assert fence.read(row, old) is None and not fence.write(row, old, 1)
 
 

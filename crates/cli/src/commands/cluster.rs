@@ -200,7 +200,8 @@ struct InitialNodes {
     /// Client addresses of all nodes of the new cluster
     #[arg(required = true, value_name = "HOST:PORT")]
     nodes: Vec<String>,
-    /// Confirm that the cluster has only one node. Never use this on a node of a larger cluster
+    /// Confirm that the cluster has only one node. Nodes that are each initialised alone become
+    /// separate clusters, which grant the same resources
     #[arg(long)]
     single: bool,
 }
