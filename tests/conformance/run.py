@@ -17,6 +17,7 @@ import traceback
 from collections import Counter
 from contextlib import ExitStack
 from pathlib import Path
+from typing import NamedTuple
 
 import batch_scenarios  # noqa: F401, because it adds to SCENARIOS
 import call_scenarios  # noqa: F401, because it adds to SCENARIOS
@@ -26,6 +27,7 @@ import kit_scenarios  # noqa: F401, because it adds to SCENARIOS
 import report_scenarios  # noqa: F401, because it adds to SCENARIOS
 import runtime_scenarios  # noqa: F401, because it adds to SCENARIOS
 import shard_scenarios
+import stalls
 import store_scenarios  # noqa: F401, because it adds to SCENARIOS
 import testkit
 import upgrade_scenarios  # noqa: F401, because it adds to SCENARIOS
@@ -42,6 +44,18 @@ MEMORY = Path("/dev/shm")
 SEEDS = range(1, 4)
 # This many scenarios keep two cores busy. More would save little time, and a driver that waits for the CPU loses its leases.
 JOBS = 8
+# The scenarios that detect the planted bugs that give two holders or a late write. The gate runs them for every change.
+SAFETY = (1, 7, 8, 9, 10, 13, 14, 17, 18, 19, 20, 21, 27, 40, 47, 65, 67, 70, 71, 73, 78, 81, 91)
+# The words of the failures that no stall can explain.
+UNSAFE = ("TWO HOLDERS", "STILL VALID", "COUNTED TWICE")
+
+
+class Outcome(NamedTuple):
+    """`report` is empty if the scenario has passed. A failure is void if a stall of the machine can explain it."""
+
+    figures: Counter
+    report: str
+    is_void: bool
 
 
 def failures_of(step):
@@ -70,20 +84,37 @@ def run_and_check(scenario, testbed, figures):
     return problems
 
 
-def run(scenario, directory, options, places, reports):
-    """Runs one scenario, and returns its figures. If it fails, adds to `reports` and returns None."""
-    with places, ExitStack() as stack:
+def run(scenario, directory, options, places):
+    with places, stalls.StallMeter() as meter, ExitStack() as stack:
         home = directory / str(scenario.number).replace(" ", "-")
         testbed = Testbed(stack, home, options.leasehold, options.driver, options.has_shards, options.rows, **scenario.cluster)
         began, figures = time.monotonic(), Counter()
         problems = run_and_check(scenario, testbed, figures)
+    is_unsafe = any(words in problem for problem in problems for words in UNSAFE)
+    is_void = bool(problems) and meter.has_stalled and not is_unsafe
+    verdict = "void  " if is_void else "FAILED" if problems else "passed"
     name = scenario.run.__name__.replace("_", " ")
-    line = f"{scenario.number:2} {'FAILED' if problems else 'passed'} {time.monotonic() - began:3.0f} s  {name}"
+    stall = f", with a stall of {meter.longest:.1f} s" if meter.has_stalled else ""
+    line = f"{scenario.number:2} {verdict} {time.monotonic() - began:3.0f} s  {name}{stall}"
     print(line + "\n", end="", flush=True)
-    if problems:
-        reports.append("\n".join([line, *problems]).replace("\n", "\n     "))
-        return None
-    return figures + Counter(leases=len(testbed.leases), rival_attempts=testbed.rival.attempts)
+    report = "\n".join([line, *problems]).replace("\n", "\n     ") if problems else ""
+    return Outcome(figures + Counter(leases=len(testbed.leases), rival_attempts=testbed.rival.attempts), report, is_void)
+
+
+def run_all(scenarios, directory, options):
+    """Returns the outcomes by number. A scenario whose failure is void runs again, alone."""
+    places, outcomes = threading.Semaphore(max(options.jobs, 1)), {}
+    for group in [[it for it in scenarios if not it.runs_alone], *([it] for it in scenarios if it.runs_alone)]:
+        # The last scenarios start first, because they take longest.
+        runs = {scenario.number: in_background(run, scenario, directory, options, places) for scenario in reversed(group)}
+        outcomes |= {number: future.result() for number, future in runs.items()}
+    for number in range(2, stalls.RUNS_MAX + 1):
+        again = directory / f"run-{number}"
+        again.mkdir()
+        for scenario in [it for it in scenarios if outcomes[it.number].is_void]:
+            print(outcomes[scenario.number].report, flush=True)
+            outcomes[scenario.number] = in_background(run, scenario, again, options, places).result()
+    return outcomes
 
 
 def parse_options():
@@ -107,6 +138,8 @@ def parse_options():
     parser.add_argument("driver", nargs="+", metavar="DRIVER", help="the driver's command, after --")
     parser.add_argument("--leasehold", default=testkit.LEASEHOLD, metavar="BINARY", help="by default $LEASEHOLD_BINARY, or the release build")
     parser.add_argument("--only", type=chosen, default=[], metavar="N,...", help="run only these scenarios")
+    safety = [scenario for scenario in SCENARIOS if scenario.number in SAFETY]
+    parser.add_argument("--safety", dest="only", action="store_const", const=safety, help="run only the scenarios that guard safety")
     parser.add_argument(
         "--seeds", type=seeds, default=[], metavar="N,A..B", help="run only the generated sequences with these seeds, or the `fixed` ones"
     )
@@ -131,23 +164,19 @@ def main():
         print(f"skipped, because they need shards: {','.join(str(it.number) for it in skipped)}", flush=True)
     # The sequences start last, because the first scenarios need much CPU time for their TLS handshakes.
     chosen = [sequence(seed) for seed in options.seeds] + [it for it in options.only if it not in skipped]
-    groups = [[it for it in chosen if not it.runs_alone], *([it] for it in chosen if it.runs_alone)]
-    results, reports, places = {}, [], threading.Semaphore(max(options.jobs, 1))
     with testkit.temporary_directory(MEMORY if os.access(MEMORY, os.W_OK) else None) as directory:
-        for group in groups:
-            # The last scenarios start first, because they take longest.
-            runs = {scenario.number: in_background(run, scenario, directory, options, places, reports) for scenario in reversed(group)}
-            results |= {number: future.result() for number, future in runs.items()}
+        outcomes = run_all(chosen, directory, options)
     # The reports come last, because CI shows only the end of the output.
-    for report in reports:
-        print(f"\n{report}")
-    passed = [figures for figures in results.values() if figures]
+    for outcome in outcomes.values():
+        if outcome.report:
+            print(f"\n{outcome.report}")
+    passed = [outcome.figures for outcome in outcomes.values() if not outcome.report]
     if options.json:
         options.json.write_text(json.dumps(sum(passed, Counter())))
-    print(f"{len(passed)} of {len(results)} scenarios and sequences passed in {time.monotonic() - began:.0f} s", flush=True)
+    print(f"{len(passed)} of {len(outcomes)} scenarios and sequences passed in {time.monotonic() - began:.0f} s", flush=True)
     failed = {
-        "--only": [it.number for it in options.only if it in chosen and not results[it.number]],
-        "--seeds": [seed for seed in options.seeds if not results[sequence(seed).number]],
+        "--only": [it.number for it in options.only if it in chosen and outcomes[it.number].report],
+        "--seeds": [seed for seed in options.seeds if outcomes[sequence(seed).number].report],
     }
     repeat = " ".join(f"{option} {','.join(map(str, numbers))}" for option, numbers in failed.items() if numbers)
     expect(not repeat, f"to repeat what has failed, use {repeat}")
