@@ -19,16 +19,14 @@ use crate::dev::child::Child;
 use crate::dev::cluster::Cluster;
 use crate::exit::{Exit, Failure};
 use crate::os::die_with_parent;
-use crate::output::{ms, print_line};
+use crate::output::{format_duration, ms, print_line};
 
 pub(super) const RESOURCE: &str = "account/42";
 pub(super) const KEY: &str = "balance";
-pub(super) const TTL: Duration = Duration::from_secs(2);
-/// How long B waits for the lease at most. A's lease must expire first, and the cluster may have to
-/// elect a new leader.
-const WAIT: Duration = Duration::from_secs(15);
+/// How long a client waits for the lease, or for a response. Only a very busy machine needs this.
+const WAIT: Duration = Duration::from_secs(60);
 /// Time limit for a report. It is longer than [`WAIT`].
-const TIMEOUT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ActorArgs {
@@ -38,8 +36,8 @@ pub(crate) struct ActorArgs {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Instruction {
-    /// Acquire the lease, and wait if the resource is held.
-    Acquire,
+    /// Acquire the lease with this ttl, and wait if the resource is held.
+    Acquire(Duration),
     /// Check whether the lease is still valid.
     Check,
     /// Write a text to a plain file, which does not check any token.
@@ -76,7 +74,7 @@ impl Actor {
     pub(super) fn start(name: &str, cluster: &Cluster) -> Result<Self, Failure> {
         let mut child = Child::start(name, |actor| {
             actor
-                .args(["actor", "--holder", name])
+                .args(["actor", "--holder", name, "--timeout", &format_duration(WAIT)])
                 .env("LEASEHOLD_ENDPOINTS", cluster.endpoints().join(","))
                 .env("LEASEHOLD_STORE", cluster.store_address())
                 .env_remove("LEASEHOLD_CLUSTER_ID")
@@ -129,8 +127,8 @@ async fn execute(
 ) -> Result<Report, Failure> {
     let no_lease = || Failure::other("this client holds no lease");
     Ok(match instruction {
-        Instruction::Acquire => {
-            let claim = common.client()?.acquire(RESOURCE).holder(holder).ttl(TTL).wait(WAIT);
+        Instruction::Acquire(ttl) => {
+            let claim = common.client()?.acquire(RESOURCE).holder(holder).ttl(ttl).wait(WAIT);
             Report::Acquired(lease.insert(claim.await?).token().get())
         }
         Instruction::Check => match lease.as_ref().ok_or_else(no_lease)?.state().remaining() {

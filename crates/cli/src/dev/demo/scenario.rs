@@ -9,7 +9,7 @@ use leasehold_client::{Client, StoreClient};
 use leasehold_clock::wall_clock_time;
 use rustix::process::Signal;
 
-use super::actor::{Actor, Instruction, KEY, RESOURCE, Report, TTL};
+use super::actor::{Actor, Instruction, KEY, RESOURCE, Report};
 use super::timeline::{Participant, Timeline};
 use crate::dev::cluster::{Cluster, poll};
 use crate::exit::Failure;
@@ -17,8 +17,14 @@ use crate::output::{Format, format_duration, rfc3339, say};
 use crate::signals;
 use crate::web_ui::UiHandle;
 
+/// A's ttl is short, because the viewer waits for its lease to expire.
+const TTL_OF_A: Duration = Duration::from_secs(2);
+/// B's lease must outlast the stalls of a busy machine.
+const TTL_OF_B: Duration = Duration::from_secs(600);
+/// How often A may lose its lease before it is paused.
+const EARLY_LOSSES_MAX: usize = 20;
 /// Time limit for an event that is observed by polling.
-const TIMEOUT: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// The time between B's steps in the web UI, so that a viewer can tell them apart.
 const PAUSE_FOR_UI: Duration = Duration::from_secs(1);
 
@@ -53,6 +59,12 @@ pub(crate) async fn play(format: Format, with_ui: bool) -> Result<(), Failure> {
     }
     cluster.stop().await;
     Ok(())
+}
+
+/// The lease that A holds when it is paused.
+struct PausedLease {
+    token: u64,
+    asked_at: Instant,
 }
 
 struct Scenario {
@@ -100,11 +112,9 @@ impl Scenario {
         self.timeline.print_heading("1. A lease, and a plain file, which does not check tokens")?;
         let path = self.cluster.directory.join("balance.txt");
         let write = |text: &str| Instruction::WriteFile(path.clone(), text.to_owned());
-        let asked = Instant::now();
-        self.acquire_as_a().await?;
-        self.pause_a_after_check().await?;
+        let paused = self.pause_a_with_lease(None).await?;
         self.claim_as_b().await?;
-        self.wait_for_grant_to_b(asked).await?;
+        self.wait_for_grant_to_b(paused.asked_at).await?;
         expect("B's write", self.b.ask(write("100, by B")).await?, Report::Written)?;
         self.show(Participant::B, "writes \"100, by B\" to the file")?;
         expect("A's late write", self.resume_a(write("7, by A")).await?, Report::Written)?;
@@ -122,13 +132,11 @@ impl Scenario {
     async fn run_with_fencing(&mut self) -> Result<(), Failure> {
         let title = "2. The same, with the fenced store; and this time the leader dies as well";
         self.timeline.print_heading(title)?;
-        let asked = Instant::now();
-        let old = self.acquire_as_a().await?;
-        self.write_to_store(Participant::A, "50, by A", old).await?;
-        self.pause_a_after_check().await?;
+        let PausedLease { token: old, asked_at } =
+            self.pause_a_with_lease(Some("50, by A")).await?;
         self.claim_as_b().await?;
         let killed = self.kill_leader().await?;
-        let new = self.wait_for_grant_to_b(asked).await?;
+        let new = self.wait_for_grant_to_b(asked_at).await?;
         self.write_to_store(Participant::B, "100, by B", new).await?;
         let report = self.resume_a(Instruction::WriteStore("7, by A".to_owned())).await?;
         expect("what the store says to A", report, Report::Stale(old, new))?;
@@ -155,18 +163,44 @@ impl Scenario {
         )
     }
 
+    /// Lets A acquire the lease, write `text` to the store and check the lease, and then pauses it.
+    /// On a busy machine, the short lease can expire before the check. A then starts again.
+    async fn pause_a_with_lease(&mut self, text: Option<&str>) -> Result<PausedLease, Failure> {
+        for _ in 0..EARLY_LOSSES_MAX {
+            let asked_at = Instant::now();
+            let token = self.acquire_as_a().await?;
+            let written = match text {
+                Some(text) => self.write_to_store(Participant::A, text, token).await,
+                None => Ok(()),
+            };
+            match self.a.ask(Instruction::Check).await? {
+                Report::Held(ms) => {
+                    // The write was allowed to fail only with a lost lease.
+                    written?;
+                    self.pause_a_after_check(ms)?;
+                    return Ok(PausedLease { token, asked_at });
+                }
+                Report::Lost(why) => {
+                    self.show(Participant::A, &format!("has lost it, and starts again: {why}"))?;
+                }
+                report => return Err(unexpected("A's check", report, "held")),
+            }
+        }
+        let ttl = format_duration(TTL_OF_A);
+        Err(Failure::other(format!("this machine is too busy for A to keep a lease of {ttl}")))
+    }
+
     async fn acquire_as_a(&mut self) -> Result<u64, Failure> {
-        let report = self.a.ask(Instruction::Acquire).await?;
-        let (token, ttl) = (self.new_token("A", report)?, format_duration(TTL));
+        let report = self.a.ask(Instruction::Acquire(TTL_OF_A)).await?;
+        let token = self.new_token("A", report)?;
+        let ttl = format_duration(TTL_OF_A);
         self.show(Participant::A, &format!("holds the lease, token {token}, for {ttl} at a time"))?;
         Ok(token)
     }
 
     /// Pauses A after its check and before its write. No client library can detect a pause at this
     /// point.
-    async fn pause_a_after_check(&mut self) -> Result<(), Failure> {
-        let report = self.a.ask(Instruction::Check).await?;
-        let Report::Held(ms) = report else { return Err(unexpected("A's check", report, "held")) };
+    fn pause_a_after_check(&self, ms: u64) -> Result<(), Failure> {
         self.show(
             Participant::A,
             &format!("asks: may I write? Yes, for another {ms} ms. Now ..."),
@@ -181,7 +215,7 @@ impl Scenario {
     /// Waits until the cluster has B's claim. On a busy machine, A's lease can expire first, so that
     /// B is never seen in the queue.
     async fn claim_as_b(&mut self) -> Result<(), Failure> {
-        self.b.send(Instruction::Acquire).await?;
+        self.b.send(Instruction::Acquire(TTL_OF_B)).await?;
         let is_queued = observe("B's claim", async || {
             let status = self.client.get(RESOURCE).await.ok()?;
             let is_granted = status.lease.is_some_and(|it| it.holder.as_str() == self.b.child.name);
@@ -198,7 +232,7 @@ impl Scenario {
         // A's lease lasts at least one ttl, counted from A's request. Allow for the clock rates of
         // client and server, which may each be off by 0.1 %.
         let waited = a_asked.elapsed();
-        if waited < TTL * 998 / 1_000 {
+        if waited < TTL_OF_A * 998 / 1_000 {
             let why = format!("B was granted the lease after {waited:?}, before A's lease ended");
             return Err(Failure::other(why));
         }
