@@ -46,7 +46,6 @@ impl Workload {
             increments_per_lease: 3,
             stops_one_in: 0,
             pause: 5 * PAUSE,
-            increments_only: false,
             never_checks: false,
         };
         for number in 0..2 * WORKERS {

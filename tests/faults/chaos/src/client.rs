@@ -15,6 +15,9 @@ use tonic::transport::Endpoint;
 
 use crate::Outcome;
 
+/// The number of counters that the workers increment.
+pub(crate) const COUNTERS: u64 = 6;
+pub(crate) const TTL: Duration = Duration::from_millis(1_500);
 /// How long an acquire waits. It is longer than a ttl, so that a waiting client gets the lease of a
 /// client that died.
 const WAIT: Duration = Duration::from_secs(4);
@@ -38,23 +41,6 @@ pub(crate) struct ClientArgs {
     /// Addresses of the stores
     #[arg(long, value_delimiter = ',')]
     pub(crate) stores: Vec<String>,
-    /// Number of counters
-    #[arg(long)]
-    pub(crate) counters: u64,
-    #[arg(long)]
-    pub(crate) ttl_ms: u64,
-    /// Pause this process between lease check and write in one of N increments; 0 means never
-    #[arg(long)]
-    pub(crate) stops_one_in: u32,
-    /// Maximum number of increments under one lease
-    #[arg(long)]
-    pub(crate) increments_per_lease: u32,
-    /// Number of workers in this process
-    #[arg(long, default_value_t = 1)]
-    pub(crate) lanes: u32,
-    /// Record only increments, without the calls that they consist of
-    #[arg(long)]
-    pub(crate) increments_only: bool,
 }
 
 /// What a client does.
@@ -95,7 +81,7 @@ pub(crate) async fn run(args: ClientArgs) -> Outcome<()> {
         let random = fastrand::Rng::with_seed(args.seed ^ (u64::from(lane) << 16));
         let name = format!("{}n{lane}", args.name);
         let (client, stores, journal) = (client.clone(), stores.clone(), journal.clone());
-        Worker::new(workload(&args), name, client, stores, journal, random)
+        Worker::new(workload(), name, client, stores, journal, random)
     };
     match args.role {
         Role::Prober => {
@@ -105,17 +91,14 @@ pub(crate) async fn run(args: ClientArgs) -> Outcome<()> {
                 Ok(TcpConnector.connect_lazily(endpoint))
             };
             let nodes = args.endpoints.iter().map(channel).collect::<Outcome<Vec<_>>>()?;
-            let ttl = Duration::from_millis(args.ttl_ms);
-            Prober::new(nodes, journal, args.seed, ttl, PROBER_PAUSE).probe(&ending).await
+            Prober::new(nodes, journal, args.seed, TTL, PROBER_PAUSE).probe(&ending).await
         }
         Role::Watcher => clients::watch(&client, &journal, &ending).await,
         Role::Closer => worker(0).close().await,
         Role::Worker => {
             let mut lanes = tokio::task::JoinSet::new();
-            for lane in 0..args.lanes {
-                lanes.spawn(worker(lane).work(Arc::clone(&ending)));
-            }
-            lanes.spawn(worker(args.lanes).mix_kinds(Arc::clone(&ending)));
+            lanes.spawn(worker(0).work(Arc::clone(&ending)));
+            lanes.spawn(worker(1).mix_kinds(Arc::clone(&ending)));
             while let Some(ended) = lanes.join_next().await {
                 ended??;
             }
@@ -124,20 +107,17 @@ pub(crate) async fn run(args: ClientArgs) -> Outcome<()> {
     }
 }
 
-fn workload(args: &ClientArgs) -> WorkloadConfig {
-    let ttl = Duration::from_millis(args.ttl_ms);
+fn workload() -> WorkloadConfig {
     WorkloadConfig {
-        counters: args.counters,
+        counters: COUNTERS,
         suffix: String::new(),
-        // There are only two unfenced counters, so a high-throughput run uses them less often.
-        unprotected_one_in: if args.increments_only { 50 } else { 5 },
-        ttl: (ttl, ttl),
+        unprotected_one_in: 5,
+        ttl: (TTL, TTL),
         waits: vec![WAIT],
         drops_one_in: 0,
-        increments_per_lease: args.increments_per_lease,
-        stops_one_in: args.stops_one_in,
+        increments_per_lease: 12,
+        stops_one_in: 60,
         pause: Duration::ZERO,
-        increments_only: args.increments_only,
         never_checks: false,
     }
 }

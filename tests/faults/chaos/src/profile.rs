@@ -1,30 +1,25 @@
-//! The duration, the load and the required counts of each kind of run.
+//! The duration and the required counts of each kind of run.
 
 use std::time::Duration;
 
 use crate::testbed::cluster::ClusterSize;
 
-/// The load that the clients produce.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Workload {
-    pub(crate) counters: u64,
-    /// Workers in each client process.
-    pub(crate) lanes: u32,
-    pub(crate) ttl: Duration,
-    pub(crate) stops_one_in: u32,
-    pub(crate) increments_per_lease: u32,
-    pub(crate) increments_only: bool,
-}
+/// The sizes of the clusters to test, in order. The clients include one watcher and two probers.
+pub(crate) const SIZES: [ClusterSize; 2] = [
+    ClusterSize { nodes: 3, stores: 1, clients: 11, snapshot_entries: 400 },
+    ClusterSize { nodes: 5, stores: 2, clients: 11, snapshot_entries: 400 },
+];
 
-/// A preset for the duration and the load of a run.
+/// The longest pause between two faults.
+pub(crate) const FAULT_INTERVAL: Duration = Duration::from_millis(400);
+
+/// A preset for the duration of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Profile {
     /// Four minutes with all kinds of faults
     Ci,
     /// Half an hour with all kinds of faults
     Long,
-    /// Fifteen minutes with few faults and as many increments as possible
-    Increments,
 }
 
 /// Minimum counts for a run of the profile's full length.
@@ -35,48 +30,6 @@ impl Profile {
         match self {
             Self::Ci => 4.0,
             Self::Long => 30.0,
-            Self::Increments => 15.0,
-        }
-    }
-
-    /// The sizes of the clusters to test, in order. The clients include one watcher and two
-    /// probers.
-    pub(crate) fn sizes(self) -> Vec<ClusterSize> {
-        let three = ClusterSize { nodes: 3, stores: 1, clients: 11, snapshot_entries: 400 };
-        let five = ClusterSize { nodes: 5, stores: 2, clients: 11, snapshot_entries: 400 };
-        match self {
-            Self::Ci | Self::Long => vec![three, five],
-            Self::Increments => vec![three],
-        }
-    }
-
-    pub(crate) fn workload(self) -> Workload {
-        let everything = Workload {
-            counters: 6,
-            lanes: 1,
-            ttl: Duration::from_millis(1_500),
-            stops_one_in: 60,
-            increments_per_lease: 12,
-            increments_only: false,
-        };
-        match self {
-            Self::Ci | Self::Long => everything,
-            Self::Increments => Workload {
-                counters: 64,
-                lanes: 6,
-                stops_one_in: 20_000,
-                increments_per_lease: 2_000,
-                increments_only: true,
-                ..everything
-            },
-        }
-    }
-
-    /// The longest pause between two faults.
-    pub(crate) fn fault_interval(self) -> Duration {
-        match self {
-            Self::Ci | Self::Long => Duration::from_millis(400),
-            Self::Increments => Duration::from_secs(4),
         }
     }
 
@@ -112,15 +65,6 @@ impl Profile {
                 ("expiries", 125),
                 ("stale refused", 62),
                 ("lost by the control", 2),
-            ],
-            Self::Increments => &[
-                ("sigkills", 40),
-                ("pauses", 20),
-                ("dates set", 5),
-                ("years in the logs", 2),
-                ("acknowledged increments", 100_000),
-                ("grants", 100),
-                ("lost by the control", 1),
             ],
         }
     }

@@ -7,9 +7,10 @@ use leasehold_client::{ClientConfig, StoreClient};
 use leasehold_testkit::clients::{counter_locations, total};
 
 use crate::Outcome;
+use crate::client::COUNTERS;
 use crate::nemesis::Nemesis;
 use crate::paths::Paths;
-use crate::profile::Profile;
+use crate::profile::{FAULT_INTERVAL, Profile, SIZES};
 use crate::tally::EventCounts;
 use crate::testbed::cluster::ClusterSize;
 use crate::testbed::{TIMEOUT, Testbed};
@@ -39,11 +40,10 @@ pub(crate) async fn run(args: RunArgs) -> Outcome<bool> {
     let started = Instant::now();
     println!("{:?} for {minutes} minutes with --seed {seed}", args.profile);
     let (mut tally, mut failures) = (EventCounts::default(), Vec::new());
-    let sizes = args.profile.sizes();
-    for size in &sizes {
-        let time = Duration::from_secs_f64(minutes * 60.0 / sizes.len() as f64);
+    for size in SIZES {
+        let time = Duration::from_secs_f64(minutes * 60.0 / SIZES.len() as f64);
         let below = directory.path().join(format!("{}-nodes", size.nodes));
-        let testbed = run_cluster(args.profile, *size, time, seed, &below, &binary).await?;
+        let testbed = run_cluster(size, time, seed, &below, &binary).await?;
         tally.merge(&testbed.tally);
         failures.extend(testbed.failures.iter().cloned());
     }
@@ -56,21 +56,20 @@ pub(crate) async fn run(args: RunArgs) -> Outcome<bool> {
 }
 
 async fn run_cluster(
-    profile: Profile,
     size: ClusterSize,
     time: Duration,
     seed: u64,
     directory: &Path,
     binary: &Path,
 ) -> Outcome<Testbed> {
-    let mut testbed = Testbed::start(size, directory, binary, profile.workload(), seed).await?;
+    let mut testbed = Testbed::start(size, directory, binary, seed).await?;
     println!("{} nodes, {} stores, {} clients", size.nodes, size.stores, size.clients);
     let (started, mut last_report) = (Instant::now(), Instant::now());
-    let schedule = Nemesis::schedule(testbed.random.fork(), profile == Profile::Increments);
+    let schedule = Nemesis::schedule(testbed.random.fork());
     for nemesis in schedule.take_while(|_| started.elapsed() < time) {
         testbed.tally.add(&format!("nemesis {nemesis:?}"), 1);
         nemesis.inject(&mut testbed).await?;
-        let maximum = u64::try_from(profile.fault_interval().as_millis())?;
+        let maximum = u64::try_from(FAULT_INTERVAL.as_millis())?;
         let fault_interval = testbed.random_duration(0, maximum);
         testbed.sleep(fault_interval).await?;
         if testbed.random.u8(..4) == 0 {
@@ -135,7 +134,7 @@ async fn heal_and_check(testbed: &mut Testbed) -> Outcome<()> {
         })
     };
     let stores = addresses.iter().map(client).collect::<Result<Vec<_>, _>>()?;
-    for (resource, store) in counter_locations(testbed.clients.workload.counters, stores.len()) {
+    for (resource, store) in counter_locations(COUNTERS, stores.len()) {
         totals.push(total(&stores[store], &resource).await?);
     }
     checker::check(testbed, &totals)

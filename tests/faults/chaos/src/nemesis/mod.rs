@@ -69,26 +69,12 @@ const ALL_FAULTS: &[(usize, Nemesis)] = &[
     (5, RemoveAndAddMember),
 ];
 
-/// Fewer and milder faults, so that clients make many increments.
-const MILD_FAULTS: &[(usize, Nemesis)] = &[
-    (2, KillAny),
-    (4, KillLeader),
-    (1, KillAll),
-    (2, KillStore),
-    (3, KillClients),
-    (2, PauseLeader),
-    (2, PauseFollower),
-    (3, PauseClient),
-    (1, PauseStore),
-    (1, ShiftClocks),
-];
-
 impl Nemesis {
     /// Returns endless rounds of faults, each round shuffled. With independent sampling, some runs
     /// would have too few faults of one kind.
-    pub(crate) fn schedule(mut random: fastrand::Rng, few: bool) -> impl Iterator<Item = Self> {
-        let table = if few { MILD_FAULTS } else { ALL_FAULTS };
-        let mut round = Vec::from_iter(table.iter().flat_map(|&(times, it)| repeat_n(it, times)));
+    pub(crate) fn schedule(mut random: fastrand::Rng) -> impl Iterator<Item = Self> {
+        let mut round =
+            Vec::from_iter(ALL_FAULTS.iter().flat_map(|&(times, it)| repeat_n(it, times)));
         repeat_with(move || {
             random.shuffle(&mut round);
             round.clone()

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::Outcome;
+use crate::client::TTL;
 use crate::testbed::Testbed;
 use leasehold_testkit::Process;
 
@@ -25,7 +26,7 @@ pub(super) async fn pause_follower(testbed: &mut Testbed) -> Outcome<()> {
 pub(super) async fn pause_client(testbed: &mut Testbed) -> Outcome<()> {
     let at = testbed.random.usize(..testbed.clients.slots.len());
     let late = 1.1 + testbed.random.f64();
-    let time = testbed.clients.workload.ttl.mul_f64(late);
+    let time = TTL.mul_f64(late);
     pause(testbed, "pauses of a client", time, |testbed| &testbed.clients.slots[at].daemon).await
 }
 

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use super::cluster::{CLIENT_PORT, ClusterSize, STORE_PORT};
 use super::network::{Host, Network};
 use crate::Outcome;
-use crate::profile::Workload;
+use crate::client::TTL;
 use leasehold_testkit::Process;
 
 /// A host for clients, with its current client.
@@ -29,20 +29,13 @@ pub(crate) struct ClientPool {
     directory: PathBuf,
     endpoints: String,
     stores: String,
-    pub(crate) workload: Workload,
     seed: u64,
 }
 
 impl ClientPool {
     /// Creates the slots without starting any client. The last slot is for a watcher, and the two
     /// before it are for probers.
-    pub(crate) fn new(
-        size: ClusterSize,
-        network: &Network,
-        directory: &Path,
-        workload: Workload,
-        seed: u64,
-    ) -> Self {
+    pub(crate) fn new(size: ClusterSize, network: &Network, directory: &Path, seed: u64) -> Self {
         let hosts = network.hosts();
         let named = |kind: &str, port: u16| {
             let of_kind = hosts.iter().filter(|host| host.name.starts_with(kind));
@@ -67,7 +60,6 @@ impl ClientPool {
             directory: directory.to_owned(),
             endpoints: named("node", CLIENT_PORT),
             stores: named("store", STORE_PORT),
-            workload,
             seed,
         }
     }
@@ -88,19 +80,11 @@ impl ClientPool {
         // Creates the journal, because the client may be killed before it does so itself.
         std::fs::write(&journal, "")?;
         self.journals.push(journal.clone());
-        let Workload { counters, lanes, ttl, stops_one_in, increments_per_lease, increments_only } =
-            self.workload;
         let mut command = network.commands()(&slot.host.name, &std::env::current_exe()?);
         command.args(["client", "--role", role, "--name", &name]).arg("--journal").arg(journal);
         let seed = self.seed ^ (u64::from(slot.starts) << 32) ^ (at as u64);
-        command.args(["--seed", &seed.to_string(), "--ttl-ms", &ttl.as_millis().to_string()]);
+        command.args(["--seed", &seed.to_string()]);
         command.args(["--endpoints", &self.endpoints, "--stores", &self.stores]);
-        command.args(["--counters", &counters.to_string(), "--lanes", &lanes.to_string()]);
-        command.args(["--stops-one-in", &stops_one_in.to_string()]);
-        command.args(["--increments-per-lease", &increments_per_lease.to_string()]);
-        if increments_only {
-            command.arg("--increments-only");
-        }
         Ok(slot.daemon.spawn(&mut command, None)?)
     }
 
@@ -116,7 +100,7 @@ impl ClientPool {
                 }
                 None if slot.daemon.is_stopped() => {
                     let late = 1.1 + random.f64();
-                    slot.wake_at = Some(Instant::now() + self.workload.ttl.mul_f64(late));
+                    slot.wake_at = Some(Instant::now() + TTL.mul_f64(late));
                     found += 1;
                 }
                 Some(_) | None => {}

@@ -15,7 +15,6 @@ use std::time::{Duration, Instant};
 use leasehold_testkit::{Cluster, SmallDisk};
 
 use crate::Outcome;
-use crate::profile::Workload;
 use crate::tally::EventCounts;
 use clients::ClientPool;
 use clocks::WallClocks;
@@ -59,7 +58,6 @@ impl Testbed {
         size: ClusterSize,
         directory: &Path,
         binary: &Path,
-        workload: Workload,
         seed: u64,
     ) -> Outcome<Self> {
         std::fs::create_dir_all(directory)?;
@@ -68,7 +66,7 @@ impl Testbed {
         network.clocks = Some(clocks.clone());
         let proxies = Proxies::start(&network, ports, Arc::<FaultCounts>::default())?;
         let cluster = cluster::prepare(size, &network, directory, binary)?;
-        let clients = ClientPool::new(size, &network, directory, workload, seed);
+        let clients = ClientPool::new(size, &network, directory, seed);
         let last = cluster.nodes.last().ok_or("a cluster has nodes")?;
         let small_disk = SmallDisk::mount(&last.data, SMALL_DISK_MEBIBYTES)?;
         let observer = Observer::start(&cluster.endpoints());

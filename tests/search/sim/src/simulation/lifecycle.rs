@@ -193,7 +193,6 @@ fn workload(plan: &Plan) -> WorkloadConfig {
         increments_per_lease: 5,
         stops_one_in: if plan.has(FaultClass::ClientPause) { 8 } else { 0 },
         pause: Duration::from_millis(800),
-        increments_only: false,
         never_checks: plan.mutation == Some(Mutation::ApplicationNeverChecks),
     }
 }

@@ -48,7 +48,6 @@ pub(super) struct Incrementer<'a> {
     pub(super) mode: WriteMode,
     /// Number of writes sent under this lease.
     pub(super) writes: u64,
-    pub(super) increments_only: bool,
     pub(super) never_checks: bool,
     /// The last time at which the lease was valid.
     pub(super) believed_ns: u64,
@@ -174,7 +173,7 @@ impl Incrementer<'_> {
     /// Records a call to the store. Unfenced calls are left out, because they break the store's
     /// rules on purpose.
     fn note(&self, record: impl FnOnce() -> Record) -> Outcome<()> {
-        if self.mode != WriteMode::Unfenced && !self.increments_only {
+        if self.mode != WriteMode::Unfenced {
             self.journal.write(&record())?;
         }
         Ok(())

@@ -49,8 +49,6 @@ pub struct WorkloadConfig {
     pub stops_one_in: u32,
     /// Maximum pause before each acquire and each increment.
     pub pause: Duration,
-    /// Whether to record only increments, without the calls that they consist of.
-    pub increments_only: bool,
     /// A planted bug: the worker uses a lease without checking it.
     pub never_checks: bool,
 }
@@ -263,7 +261,6 @@ impl Worker {
             guard: &guard,
             mode,
             writes: 0,
-            increments_only: self.workload.increments_only,
             never_checks: self.workload.never_checks,
             believed_ns: from_ns,
         };
