@@ -6,49 +6,9 @@ use std::time::{Duration, Instant};
 use crate::harness::timing::{
     LONG_TTL as TTL, eventually, stable_cluster, status, wait_for_status,
 };
-use crate::harness::wire::{self, acquire, acquire_waiting, read, reason, write_under};
+use crate::harness::wire::{self, acquire, acquire_waiting, reason};
 use crate::harness::{Cluster, Options, TIMEOUT};
 use leasehold_api::pb::lease::v1 as pb;
-
-async fn holder_of(cluster: &Cluster, resource: &str) -> Option<pb::Lease> {
-    let deadline = Instant::now() + TIMEOUT;
-    for node in (0..cluster.nodes.len()).cycle() {
-        let get = pb::GetRequest { resource: resource.into() };
-        let call = async { cluster.lease_client(node).get(get).await };
-        if let Ok(Ok(answer)) = tokio::time::timeout(Duration::from_secs(5), call).await {
-            return answer.into_inner().state.expect("always there").lease;
-        }
-        assert!(Instant::now() < deadline, "nobody answered a get:\n{}", cluster.logs());
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    unreachable!("the nodes repeat forever")
-}
-
-#[tokio::test]
-async fn leases_survive_a_leader_crash_and_tokens_keep_increasing() {
-    let mut cluster = Cluster::start(3).await;
-    let mut last = 0;
-    for round in 0..3 {
-        let name = format!("kept/{round}");
-        let lease = cluster.acquire(acquire(&name, "ann", TTL)).await.unwrap();
-        assert!(lease.token > last);
-        last = lease.token;
-        let leader = cluster.wait_for_leader().await;
-        let term = status(&cluster, leader).await.term;
-        cluster.kill(leader);
-        let next = cluster.wait_for_leader().await;
-        assert_ne!(next, leader);
-        assert!(status(&cluster, next).await.term > term, "a new leadership");
-        let kept = holder_of(&cluster, &name).await.expect("an acknowledged lease is kept");
-        assert_eq!(kept.token, lease.token);
-        let refused = cluster.acquire(acquire(&name, "bob", TTL)).await.unwrap_err();
-        assert_eq!(reason(&refused), "HELD");
-        cluster.start_node(leader);
-        cluster.wait_for_leader().await;
-    }
-    let has_all = async || (cluster.watcher.check().counts.events == 3).then_some(());
-    eventually("the watcher to see each grant", has_all).await;
-}
 
 #[tokio::test]
 async fn acknowledged_changes_survive_killing_all_nodes_at_once() {
@@ -67,7 +27,7 @@ async fn acknowledged_changes_survive_killing_all_nodes_at_once() {
     }
     cluster.wait_for_leader().await;
     for lease in &leases {
-        let kept = holder_of(&cluster, &lease.resource).await.expect("kept");
+        let kept = cluster.lease_on(&lease.resource).await.expect("kept");
         assert_eq!(kept.token, lease.token);
     }
     let next = cluster.acquire(acquire("all/next", "ann", TTL)).await.unwrap();
@@ -92,7 +52,7 @@ async fn a_single_node_keeps_its_leases_across_restarts() {
         cluster.kill(0);
         cluster.start_node(0);
         cluster.wait_for_leader().await;
-        assert_eq!(holder_of(&cluster, "one").await.expect("kept").token, lease.token);
+        assert_eq!(cluster.lease_on("one").await.expect("kept").token, lease.token);
     }
     let next = cluster.acquire(acquire("two", "ann", TTL)).await.unwrap();
     assert!(next.token > lease.token);
@@ -147,7 +107,7 @@ async fn a_paused_leader_is_replaced_and_renews_no_expired_lease_when_it_resumes
         panic!("a lease that ended was renewed")
     };
     assert_eq!(no.reason, "NOT_HOLDER");
-    assert_eq!(holder_of(&cluster, "stopped").await.unwrap().token, second.token);
+    assert_eq!(cluster.lease_on("stopped").await.unwrap().token, second.token);
 }
 
 #[tokio::test]
@@ -234,7 +194,7 @@ async fn a_lagging_follower_catches_up_from_a_snapshot() {
     // Without the old leader, a majority needs the node that received the snapshot.
     cluster.kill(leader);
     cluster.wait_for_leader().await;
-    assert_eq!(holder_of(&cluster, &last.resource).await.unwrap().token, last.token);
+    assert_eq!(cluster.lease_on(&last.resource).await.unwrap().token, last.token);
 }
 
 #[tokio::test]
@@ -253,7 +213,7 @@ async fn a_wiped_node_does_not_count_towards_the_quorum() {
     call.await.expect("answered").expect_err("a wiped node must not vote");
     cluster.start_node(other);
     cluster.wait_for_leader().await;
-    assert!(holder_of(&cluster, "kept").await.is_some());
+    assert!(cluster.lease_on("kept").await.is_some());
 }
 
 #[tokio::test]
@@ -265,25 +225,7 @@ async fn sigterm_transfers_leadership_and_exits_cleanly() {
     assert!(status.success(), "{status:?}\n{}", cluster.logs());
     let next = cluster.wait_for_leader().await;
     assert_ne!(next, leader);
-    assert!(holder_of(&cluster, "kept").await.is_some());
-}
-
-#[tokio::test]
-async fn a_paused_store_refuses_a_stale_write_when_it_resumes() {
-    let cluster = Cluster::start(1).await;
-    let mut store = cluster.store_client();
-    let old = cluster.take_over("r").await;
-    store.write(write_under(&old, 1, "k", "old")).await.unwrap();
-    store.write(write_under(&cluster.take_over("r").await, 1, "k", "new")).await.unwrap();
-    cluster.pause_store();
-    let mut late = cluster.store_client();
-    let waiting = tokio::spawn(async move { late.write(write_under(&old, 2, "k", "late")).await });
-    assert!(wire::store_status(cluster.store_address()).await.is_none(), "it is stopped");
-    cluster.resume_store();
-    let refused = waiting.await.unwrap().unwrap_err();
-    assert_eq!(reason(&refused), "STALE_TOKEN");
-    let entry = store.get(read("r", "k")).await.unwrap().into_inner().entry.unwrap();
-    assert_eq!(&entry.value[..], b"new");
+    assert!(cluster.lease_on("kept").await.is_some());
 }
 
 #[tokio::test]

@@ -96,21 +96,6 @@ async fn lock_warns_if_the_ttl_is_too_short_for_a_failover() {
 }
 
 #[tokio::test]
-async fn two_contenders_never_run_concurrently() {
-    let cluster = Cluster::start(3).await;
-    let directory = cluster.directory().join("inside");
-    // `mkdir` fails if another command is running.
-    let script = format!("mkdir {0} || exit 99; sleep 0.05; rmdir {0}", directory.display());
-    let contend = async |_| {
-        cluster.cli(&["lock", "contended", "--wait", "60s", "--", "sh", "-c", &script]).await
-    };
-    let contenders = (0..6).map(contend);
-    for output in futures_util::future::join_all(contenders).await {
-        assert_eq!(output.status.code(), Some(0), "{output:?}");
-    }
-}
-
-#[tokio::test]
 async fn lock_exits_75_without_running_the_command_if_the_resource_is_held() {
     let cluster = Cluster::start(1).await;
     let job = start_job(&cluster, "held", "1h");

@@ -106,7 +106,8 @@ async fn a_repeated_init_binds_an_empty_store_only_if_no_lease_was_ever_granted(
         cluster.start_store();
         let (code, printed) = init(&cluster, 0, &["--timeout=1m"]).await;
         assert_eq!(code, Some(0), "{printed}");
-        let store = store_status(cluster.store_address()).await.unwrap();
+        let store =
+            eventually("the store", async || store_status(cluster.store_address()).await).await;
         assert_eq!(store.cluster_id.is_empty(), has_granted, "{printed}");
     }
 }

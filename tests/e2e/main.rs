@@ -1,4 +1,6 @@
 //! End-to-end tests of the `leasehold` binary. They form one test program, to save link time.
+//!
+//! Run them with `cargo test --workspace --test e2e`.
 
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
@@ -6,8 +8,6 @@ mod backups;
 mod bench;
 mod command;
 mod daemons;
-mod demo;
-mod documents;
 mod faults;
 mod files;
 mod harness;
@@ -32,6 +32,7 @@ mod scripts;
 mod security;
 mod settings;
 mod signals;
+mod stalled_demo;
 mod store_lifecycle;
 mod store_service;
 mod transports;

@@ -11,9 +11,13 @@ use super::timing::LONG_TTL;
 use super::wire::{self, retry_until_definite};
 
 impl Cluster {
-    /// The oldest live lease on a resource.
+    /// The oldest live lease on a resource, as the first node that answers reports it.
     pub async fn lease_on(&self, resource: &str) -> Option<Lease> {
-        let get = async || self.lease_client(0).get(GetRequest { resource: resource.into() }).await;
+        let mut nodes = (0..self.nodes.len()).cycle();
+        let get = async || {
+            let mut client = self.lease_client(nodes.next().expect("there is a node"));
+            client.get(GetRequest { resource: resource.into() }).await
+        };
         retry_until_definite(get).await.unwrap().into_inner().state.unwrap().lease
     }
 
