@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::support::fake_lease::FakeCluster;
-use super::support::{client, ms, until, within};
+use super::support::{client, until, within};
 use crate::lease::rules::message::Command;
 use crate::{Client, ClientConfig, Error};
 use leasehold_types::{
@@ -119,15 +119,11 @@ async fn a_redirect_to_a_dead_leader_is_not_followed_forever() {
     client.release("r", token(1)).await.unwrap();
 }
 
-#[tokio::test]
+/// In virtual time, because the outcome is unknown if the deadline passes during an attempt.
+#[tokio::test(start_paused = true)]
 async fn a_call_to_a_leaderless_cluster_fails_as_not_applied() {
-    let (cluster, _) = FakeCluster::start(1).await;
+    let (cluster, config) = FakeCluster::in_memory(&Default::default());
     cluster.lead(0);
-    let config = ClientConfig {
-        endpoints: cluster.endpoints(),
-        request_timeout: ms(2_000),
-        ..ClientConfig::default()
-    };
     match Client::new(config).unwrap().release("r", token(1)).await.unwrap_err() {
         Error::Fault(fault) => assert!(fault.surely_not_applied(), "{fault}"),
         other => panic!("{other}"),

@@ -315,13 +315,16 @@ async fn a_second_initialisation_is_refused_and_committed_grants_survive() {
 
 #[tokio::test]
 async fn a_new_member_installs_a_snapshot_from_before_it_joined() {
-    let snapshots = SnapshotPolicy { entries: 20, keep_entries: 2, ..SnapshotPolicy::default() };
+    // With jitter, a snapshot is due after 75 to 100 entries. So no second one is due at the join.
+    let snapshots = SnapshotPolicy { entries: 100, keep_entries: 2, ..SnapshotPolicy::default() };
     let mut cluster = Cluster::start(Options { snapshots, ..Options::default() }).await;
     let leader = cluster.leader().await;
-    for _ in 0..50 {
+    for _ in 0..100 {
         ask(cluster.node(leader), Command::Pulse).await;
     }
-    until(cluster.node(leader), "a snapshot", |status| status.snapshot_index > Some(20)).await;
+    for node in cluster.nodes.values() {
+        until(node, "a snapshot", |status| status.snapshot_index.is_some()).await;
+    }
     let before = cluster.settle().await;
     cluster.start_node(4).await;
     let mut feed = cluster.node(4).applied();

@@ -244,7 +244,7 @@ async fn node_shutdown_ends_calls_and_streams_with_a_grpc_status() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leases_survive_a_restart_of_every_node() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_with_quick_elections().await;
     let mut client = cluster.lease(0);
     let lease = granted(&mut client, acquire_long("r")).await;
     let before = cluster.status(0).await.expect("a status").incarnation;
@@ -260,7 +260,7 @@ async fn leases_survive_a_restart_of_every_node() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_without_a_quorum_returns_an_error_and_is_unhealthy() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_with_quick_elections().await;
     let health = async |cluster: &Cluster| {
         let service = "leasehold.lease.v1.LeaseService".to_owned();
         let mut client = HealthClient::new(cluster.channel(0));
@@ -284,7 +284,11 @@ async fn a_node_without_a_quorum_returns_an_error_and_is_unhealthy() {
     })
     .await;
     let refused = within(cluster.lease(0).acquire(acquire("r"))).await.expect_err("no majority");
-    assert!(["NO_LEADER", "OUTCOME_UNKNOWN"].contains(&reason(&refused)), "{refused:?}");
+    // On a busy machine, the command can exceed its time in the queue first.
+    assert!(
+        ["NO_LEADER", "OUTCOME_UNKNOWN", "QUEUE_FULL"].contains(&reason(&refused)),
+        "{refused:?}"
+    );
     // Every kind of read must fail, because this node's state could be stale. The reads run
     // concurrently, because each waits for a leader until its deadline.
     let (lease, admin) = (cluster.lease(0), AdminServiceClient::new(cluster.channel(0)));

@@ -194,7 +194,7 @@ async fn a_compacted_revision_error_includes_the_oldest_available_revision() {
 
 #[tokio::test]
 async fn a_restart_of_every_node_loses_no_event_that_is_still_in_the_log() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_with_quick_elections().await;
     let leader = cluster.wait_for_leader().await;
     let mut client = cluster.lease(leader);
     for name in ["a", "b", "c"] {
@@ -224,7 +224,7 @@ async fn a_restart_of_every_node_loses_no_event_that_is_still_in_the_log() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_ends_when_its_node_loses_the_majority() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_with_quick_elections().await;
     let left = cluster.follower().await;
     let (mut stream, _) = watch(&mut cluster.lease(left), "", None).await.expect("watching");
     for other in (0..3).filter(|at| *at != left) {

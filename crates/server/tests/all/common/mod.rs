@@ -42,6 +42,16 @@ pub(crate) struct Cluster {
     nodes: Vec<TestNode>,
     directory: tempfile::TempDir,
     limits: NodeLimits,
+    elections: Elections,
+}
+
+/// A node also derives the deadlines of its calls from the election timeouts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Elections {
+    /// The leader and its calls survive the stalls of a busy machine.
+    Slow,
+    /// The default timeouts. A test must then retry its calls.
+    Quick,
 }
 
 struct TestNode {
@@ -65,21 +75,33 @@ impl Cluster {
     pub(crate) async fn start_with(size: usize, change: fn(&mut NodeLimits)) -> Self {
         let mut limits = NodeLimits::default();
         change(&mut limits);
-        Self::start_in(tempfile::tempdir().expect("a temporary directory"), size, limits).await
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        Self::start_in(directory, size, limits, Elections::Slow).await
+    }
+
+    /// Starts three nodes for a test that waits for an election timeout, or for a lost quorum.
+    pub(crate) async fn start_with_quick_elections() -> Self {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        Self::start_in(directory, 3, NodeLimits::default(), Elections::Quick).await
     }
 
     /// Starts one node with this access file.
     pub(crate) async fn start_with_access(rules: &str) -> Self {
         let directory = tempfile::tempdir().expect("a temporary directory");
         std::fs::write(directory.path().join("access.toml"), rules).expect("a new file");
-        Self::start_in(directory, 1, NodeLimits::default()).await
+        Self::start_in(directory, 1, NodeLimits::default(), Elections::Slow).await
     }
 
     pub(crate) fn access_file(&self) -> PathBuf {
         self.directory.path().join("access.toml")
     }
 
-    async fn start_in(directory: tempfile::TempDir, size: usize, limits: NodeLimits) -> Self {
+    async fn start_in(
+        directory: tempfile::TempDir,
+        size: usize,
+        limits: NodeLimits,
+        elections: Elections,
+    ) -> Self {
         // Logs what RUST_LOG selects. The test runner shows it for a failed test.
         let filter: Targets =
             std::env::var("RUST_LOG").unwrap_or_default().parse().expect("RUST_LOG");
@@ -94,7 +116,7 @@ impl Cluster {
             nodes.push(TestNode { client_port, peer_port, running: None });
             listeners.push(Listeners::tcp(client, peer));
         }
-        let mut cluster = Self { nodes, directory, limits };
+        let mut cluster = Self { nodes, directory, limits, elections };
         for (at, bound) in listeners.into_iter().enumerate() {
             cluster.run(at, bound);
         }
@@ -116,9 +138,7 @@ impl Cluster {
         if self.access_file().exists() {
             text += &format!("access = {:?}\n", self.access_file());
         }
-        // Call deadlines are derived from these timings. A single node does not need fast
-        // elections, and its tests rarely retry.
-        if self.nodes.len() == 1 {
+        if self.elections == Elections::Slow {
             text += "[timing]\nelection_min = \"5s\"\nelection_max = \"6s\"\n";
         }
         text += "[cluster]\nttl_min = \"2400ms\"\nrequest_id_retention = \"7s\"\n";
