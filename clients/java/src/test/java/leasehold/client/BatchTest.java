@@ -5,7 +5,6 @@ import static leasehold.client.Support.await;
 import static leasehold.client.Support.inThread;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
-import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.util.ArrayList;
@@ -68,17 +67,6 @@ class BatchTest {
   }
 
   @Test
-  void noResourceAfterAHeldOneIsGranted(Leasehold other) {
-    Lease held = other.request("b").acquire();
-    long before = other.request("before").acquire().token();
-    LeaseRequest request = client.request(List.of("a", "b", "c", "d")).lockDelay(HOUR);
-    assertEquals("HELD", assertThrows(HeldException.class, request::acquireAll).reason());
-    held.release();
-    // Only "a" has had a token.
-    assertEquals(before + 2, request.acquireAll().get("a").token());
-  }
-
-  @Test
   void aLaterGrantIsReleasedBeforeTheWaitForAnEarlierResource(Leasehold other) throws Exception {
     // The node grants all three, but the client sees a refusal of the second.
     var rival = new CompletableFuture<Future<Lease>>();
@@ -113,17 +101,6 @@ class BatchTest {
                 : response;
     assertEquals(4, client.request(names(4)).lockDelay(HOUR).acquireAll().leases().size());
     assertTrue(isRefused.get());
-  }
-
-  @Test
-  void theClaimsOfABatchWhoseResponseIsLostAreRetried(Leasehold other) {
-    var isLost = new AtomicBoolean();
-    proxy.edit = (n, it) -> it.contains("\"acquires\"") && !isLost.getAndSet(true) ? null : it;
-    LeaseSet set = client.request(names(200)).ttl(HOUR).acquireAll();
-    assertTrue(isLost.get());
-    assertEquals(
-        set.leases().stream().map(Lease::token).toList(),
-        other.list("").stream().map(it -> it.holder().orElseThrow().token()).toList());
   }
 
   @Test

@@ -245,17 +245,6 @@ class LeaseTest {
   }
 
   @Test
-  void aJobWhoseGrantExpiredUnseenIsNotReportedAsRunByAnother(TestCluster cluster)
-      throws Exception {
-    try (var proxy = new Proxy(cluster.environment().get("LEASEHOLD_ENDPOINTS"));
-        var client = new Leasehold(cluster.config().endpoints(proxy.address()))) {
-      proxy.edit = (connection, response) -> response.contains("validFor") ? null : response;
-      LeaseRequest job = client.request("a").ttl(Duration.ofSeconds(1)).holdAtLeast(HOUR);
-      assertFails(UnavailableException.class, "before its grant", job::tryAcquire);
-    }
-  }
-
-  @Test
   void anOptionDoesNotChangeItsRequest(Leasehold client) {
     LeaseRequest write = client.request("a").note("kept");
     write.shared().waitForever().acquire();

@@ -27,17 +27,13 @@ final class Proxy implements AutoCloseable {
   /** Says whether to close the connection instead of passing a request on. */
   volatile Predicate<String> drops = request -> false;
 
-  /** The server for new connections. */
-  volatile String target;
-
   private final ServerSocket listener =
       new ServerSocket(0, 100, InetAddress.getByName("127.0.0.1"));
   private final List<Socket> clients = new CopyOnWriteArrayList<>();
   private final List<String> paths = new CopyOnWriteArrayList<>();
   private final ExecutorService threads = Executors.newCachedThreadPool();
 
-  Proxy(String first) throws IOException {
-    target = first;
+  Proxy(String target) throws IOException {
     Callable<Void> accept =
         () -> {
           while (true) {

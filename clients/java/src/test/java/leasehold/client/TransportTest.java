@@ -17,18 +17,14 @@ import java.net.InetAddress;
 import java.net.ProtocolException;
 import java.net.ServerSocket;
 import java.net.Socket;
-import java.nio.file.Files;
-import java.nio.file.Path;
 import java.time.Duration;
 import java.util.List;
-import java.util.Map;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.regex.Pattern;
 import leasehold.client.testing.LeaseholdExtension;
 import leasehold.client.testing.TestCluster;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
-import org.junit.jupiter.api.io.TempDir;
 
 @ExtendWith(LeaseholdExtension.class)
 class TransportTest {
@@ -114,40 +110,6 @@ class TransportTest {
       relay.closeConnections();
       data.put("k", "second");
       assertTrue(relay.accepted.get() > 1);
-    }
-  }
-
-  @Test
-  void aNameWhoseOtherAddressFamilyIsDeadFollowsANewCluster(@TempDir Path directory)
-      throws Exception {
-    Path hosts = Files.writeString(directory.resolve("hosts"), "127.0.0.1 locks\n::1 locks\n");
-    String java = ProcessHandle.current().info().command().orElseThrow();
-    String classes = System.getProperty("java.class.path");
-    Support.run(
-        Map.of(), java, "-Djdk.net.hosts.file=" + hosts, "-cp", classes, DualStack.class.getName());
-  }
-
-  static final class DualStack {
-    public static void main(String[] arguments) {
-      try (var old = TestCluster.start();
-          var restored = TestCluster.start();
-          var proxy = new Proxy(old.environment().get("LEASEHOLD_ENDPOINTS"));
-          var client =
-              new Leasehold(
-                  old.config().endpoints(proxy.address().replace("127.0.0.1", "locks")))) {
-        assertEquals(2, InetAddress.getAllByName("locks").length);
-        client.request("a").acquire().release();
-        proxy.target = restored.environment().get("LEASEHOLD_ENDPOINTS");
-        proxy.closeConnections();
-        client
-            .request("a")
-            .waitUpTo(TTL)
-            .run(lease -> assertEquals(1, restored.client().get("a").size()));
-      } catch (Throwable e) {
-        e.printStackTrace();
-        System.exit(1);
-      }
-      System.exit(0); // The threads of the proxy are no daemons.
     }
   }
 
