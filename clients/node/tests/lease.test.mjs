@@ -227,13 +227,6 @@ describe("leases", { concurrency: 4 }, () => {
     await assert.rejects(job, { name: "LeaseLostError", message: /the lease on b/ });
   });
 
-  test("a job whose grant expired unseen is not reported as run by another", async (_, viaProxy) => {
-    const [proxy, client] = await viaProxy();
-    proxy.edit = (response) => (response.includes("validFor") ? null : response);
-    const job = client.acquire("a", { ttl: 1000, holdAtLeast: HOUR });
-    await assert.rejects(job, { name: "UnavailableError", message: /own lost lease or unused grant/ });
-  });
-
   test("run with several resources fails if one of them gets a stop notice", async (cluster) => {
     const job = cluster.client.run(["a", "b"], { ttl: TTL }, async (set) => {
       await Promise.all([cluster.revoke("b"), once(set.signal, "abort")]);

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { describe } from "node:test";
-import { Client, HeldError } from "leasehold-client";
+import { Client } from "leasehold-client";
 import { editJson, HOUR, startProxy, test, until } from "./support.mjs";
 
 const names = (count) => Array.from({ length: count }, (_, n) => `set/${`${n}`.padStart(4, "0")}`);
@@ -87,38 +87,18 @@ describe("a set", { concurrency: 2 }, () => {
     assert.deepEqual([tokens.length, tokens], [1100, tokens.toSorted()]);
   });
 
-  test("of two callers for the same free resources, one succeeds", async ({ client, config }) => {
-    const other = new Client(config);
-    for (let round = 0; round < 5; round++) {
-      const results = await Promise.allSettled([
-        client.acquireAll(names(50)),
-        other.acquireAll(names(50).slice(round)),
-      ]);
-      const [sets, errors] = ["value", "reason"].map((key) => results.flatMap((it) => it[key] ?? []));
-      assert.ok(sets.length === 1 && errors[0] instanceof HeldError, `${errors}`);
-      await sets[0].release();
-    }
-    await other.close();
+  test("a waiting set holds no later resource, even after a fault", async (cluster, viaProxy) => {
+    const [proxy, client] = await viaProxy(Client, { holder: "set" });
+    const held = await cluster.client.acquire("b");
+    proxy.editRequest = (it) => it.replace(/"predecessorId":"[^"]*",/g, ({ length }) => " ".repeat(length));
+    const waiter = client.acquireAll(["d", "c", "b", "a"], { wait: HOUR, lockDelay: HOUR });
+    await until(async () => (await cluster.client.list("b"))[0].queueLength === 1);
+    assert.deepEqual(await heldBy(cluster, "set"), ["a"]);
+    assert.ok(proxy.requests.some(({ text }) => text.includes("workStopped")));
+    await held.release();
+    await waiter;
+    assert.deepEqual(await heldBy(cluster, "set"), ["a", "b", "c", "d"]);
   });
-
-  for (const hasGap of [false, true]) {
-    test(`a waiting set holds no later resource${hasGap ? ", even after a fault" : ""}`, async (cluster, viaProxy) => {
-      const [proxy, client] = await viaProxy(Client, { holder: "set" });
-      const held = await cluster.client.acquire("b");
-      if (hasGap)
-        proxy.editRequest = (it) => it.replace(/"predecessorId":"[^"]*",/g, ({ length }) => " ".repeat(length));
-      const waiter = client.acquireAll(["d", "c", "b", "a"], { wait: HOUR, lockDelay: HOUR });
-      await until(async () => (await cluster.client.list("b"))[0].queueLength === 1);
-      assert.deepEqual(await heldBy(cluster, "set"), ["a"]);
-      assert.equal(
-        proxy.requests.some(({ text }) => text.includes("workStopped")),
-        hasGap,
-      );
-      await held.release();
-      await waiter;
-      assert.deepEqual(await heldBy(cluster, "set"), ["a", "b", "c", "d"]);
-    });
-  }
 
   test("the application never sees PREDECESSOR_NOT_HELD", async (cluster, viaProxy) => {
     const [proxy, client] = await viaProxy(Client, { holder: "set" });
