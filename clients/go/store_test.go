@@ -79,18 +79,6 @@ func TestStoreListFetchesAllPages(t *testing.T) {
 	}
 }
 
-func TestConcurrentWritesOfOneLeaseAreAllApplied(t *testing.T) {
-	client, resource := begin(t)
-	store, lease, written := openStore(t), acquire(t, client, resource, leasehold.Options{}), make(chan error, 20)
-	for range cap(written) {
-		go func() { written <- errorOf(store.Fenced(lease).Append(t.Context(), "log", []byte("x"))) }()
-	}
-	for range cap(written) {
-		must(t, <-written)
-	}
-	hasValue(t, store.Fenced(lease), "log", strings.Repeat("x", cap(written)))
-}
-
 func TestAWriteWhoseResponseIsLostIsAppliedOnce(t *testing.T) {
 	client, resource := begin(t)
 	relay, answer := startRelay(t, os.Getenv("LEASEHOLD_STORE")), `"mark"`
