@@ -8,13 +8,18 @@ A bug counts only if the driver builds with it, and its scenario fails with the 
 compiler and openssl. The sources are not changed.
 """
 
+import argparse
 import json
 import os
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from typing import NamedTuple
 
 import testkit
-from planting import Bug, main
 from suites import GO_RACE
+from testkit import Failure
 
 HERE = Path(__file__).resolve().parent
 LIBRARY = HERE.parents[1] / "clients" / "go"
@@ -22,6 +27,32 @@ LIBRARY = HERE.parents[1] / "clients" / "go"
 GO = {"CC": "gcc"} | os.environ | {"CGO_ENABLED": "1", "GOFLAGS": GO_RACE, "GOPROXY": "off", "GOTOOLCHAIN": "local"}
 # Used instead of a rule number for the rules of docs/reference/shards.md.
 SHARDS = "S"
+
+# Only one build runs at a time, to leave CPU time for the running scenarios.
+_building = threading.Lock()
+
+
+class Bug(NamedTuple):
+    """`text` occurs in `file` exactly once. `rule` is a rule in docs/reference/client-rules.md.
+
+    `rows` selects rows of the table in inputs.py.
+    """
+
+    name: str
+    rule: int | str
+    scenario: int
+    expected_failure: str
+    file: str
+    text: str
+    replacement: str
+    rows: str = ""
+
+    def changed_source(self) -> str:
+        """The text of `file` with the bug."""
+        source = (LIBRARY / self.file).read_text()
+        if (count := source.count(self.text)) != 1:
+            raise Failure(f"{self.name}: {self.text!r} occurs {count} times in {LIBRARY / self.file}, expected once")
+        return source.replace(self.text, self.replacement)
 
 
 def input_bug(name: str, row: str, expected_failure: str, file: str, text: str, replacement: str) -> Bug:
@@ -295,14 +326,43 @@ BUGS = [
 ]
 
 
-def build(bug, directory):
+def build(bug: Bug, directory: Path) -> list:
     """Returns the command of the driver with the bug."""
     changed, overlay, driver = directory / f"{bug.name}.go", directory / f"{bug.name}.json", directory / bug.name
-    changed.write_text(bug.applied_to(LIBRARY))
+    changed.write_text(bug.changed_source())
     overlay.write_text(json.dumps({"Replace": {str(LIBRARY / bug.file): str(changed)}}))
     testkit.run("go", "build", "-overlay", overlay, "-buildvcs=false", "-ldflags=-s -w", "-o", driver, "./internal/driver", cwd=LIBRARY, env=GO)
     return [driver]
 
 
+def is_bug_detected(bug: Bug, directory: Path, leasehold: Path) -> bool:
+    with _building:
+        driver = build(bug, directory)
+    done = testkit.attempt(sys.executable, HERE / "run.py", "--leasehold", leasehold, "--only", bug.scenario, "--rows", bug.rows, "--", *driver)
+    noticed = done.returncode != 0 and bug.expected_failure in done.stdout
+    line = f"{'noticed' if noticed else 'MISSED '}  rule {bug.rule:>2}  scenario {bug.scenario:2}  {bug.name}\n"
+    print(line if noticed else f"{line}expected {bug.expected_failure!r} in:\n{done.stdout}{done.stderr}", end="", flush=True)
+    return noticed
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("names", nargs="*", metavar="BUG", help="plant only these bugs")
+    parser.add_argument("--leasehold", default=testkit.LEASEHOLD, metavar="BINARY", help="by default $LEASEHOLD_BINARY, or the release build")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="write the figures to this file")
+    options = parser.parse_args()
+    known = [bug.name for bug in BUGS]
+    if unknown := set(options.names) - set(known):
+        parser.error(f"there is no bug {min(unknown)}; the bugs are {', '.join(known)}")
+    bugs = [bug for bug in BUGS if bug.name in (options.names or known)]
+    with testkit.temporary_directory() as directory, ThreadPoolExecutor(len(bugs)) as pool:
+        noticed = sum(pool.map(lambda bug: is_bug_detected(bug, directory, options.leasehold), bugs))
+    if options.json:
+        options.json.write_text(json.dumps({"planted_bugs_noticed": noticed}))
+    print(f"{noticed} of {len(bugs)} planted bugs were noticed")
+    if noticed < len(bugs):
+        raise Failure("the runner has missed a bug, or has failed for another reason")
+
+
 if __name__ == "__main__":
-    testkit.run_script(lambda: main(__doc__, BUGS, build))
+    testkit.run_script(main)

@@ -24,7 +24,6 @@ from pathlib import Path
 
 import testkit
 from cluster import BEARER_TOKEN, replace_file
-from counter import verify_values
 from driver import FOREVER, clear_environment, expect
 from group import Group, shares
 from relay import Relay
@@ -225,7 +224,10 @@ class Soak:
             loop.result(testkit.TIMEOUT)
         self.testbed.rival.verify()
         self.group.verify()
-        increments, unknown = verify_values(self.applications), sum(it.unknown for it in self.applications)
+        values = Counter(value for it in self.applications for value in it.values)
+        twice = sorted(value for value, count in values.items() if count > 1)
+        expect(not twice, f"COUNTED TWICE: the values {twice[:10]} were acknowledged more than once")
+        increments, unknown = len(values), sum(it.unknown for it in self.applications)
         counter = self.cluster.counter(COUNTER)
         expect(increments <= counter <= increments + unknown, f"WRONG COUNT: {counter}, after {increments} increments and {unknown} unknown ones")
         jobs = sum(it.jobs for it in self.applications)
