@@ -45,7 +45,7 @@ SEEDS = range(1, 4)
 # This many scenarios keep two cores busy. More would save little time, and a driver that waits for the CPU loses its leases.
 JOBS = 8
 # The scenarios that detect the planted bugs that give two holders or a late write. The gate runs them for every change.
-SAFETY = (1, 7, 8, 9, 10, 13, 14, 17, 18, 19, 20, 21, 27, 40, 47, 65, 67, 70, 71, 73, 78, 81, 91)
+SAFETY = (1, 7, 8, 9, 10, 13, 14, 17, 18, 19, 20, 21, 26, 27, 28, 32, 40, 41, 47, 55, 65, 67, 70, 71, 73, 78, 81, 85, 91)
 # The words of the failures that no stall can explain.
 UNSAFE = ("TWO HOLDERS", "STILL VALID", "COUNTED TWICE")
 
@@ -125,8 +125,6 @@ def parse_options():
         return [scenario for number, scenario in known.items() if number in text.split(",")]
 
     def seeds(text):
-        if text == "fixed":
-            return SEEDS
         if not re.fullmatch(r"\d+(\.\.\d+)?(,\d+(\.\.\d+)?)*", text):
             raise argparse.ArgumentTypeError(f"got {text!r}; use seeds or ranges without their end, such as 3,7 or 100..120")
         ranges = [[int(number) for number in part.split("..")] for part in text.split(",")]
@@ -141,7 +139,7 @@ def parse_options():
     safety = [scenario for scenario in SCENARIOS if scenario.number in SAFETY]
     parser.add_argument("--safety", dest="only", action="store_const", const=safety, help="run only the scenarios that guard safety")
     parser.add_argument(
-        "--seeds", type=seeds, default=[], metavar="N,A..B", help="run only the generated sequences with these seeds, or the `fixed` ones"
+        "--seeds", type=seeds, default=[], metavar="N,A..B", help="run only the generated sequences with these seeds"
     )
     parser.add_argument("--rows", default="", metavar="REGEX", help="in scenario 87, run only the rows of inputs.py with such a name")
     parser.add_argument("--without-shards", dest="has_shards", action="store_false", help="for a library that has no shards")

@@ -297,7 +297,8 @@ def a_loss_is_reported_and_a_late_renewal_does_not_undo_it(testbed):
 
 @scenario(14)
 def validity_counts_from_before_the_request(testbed):
-    driver, delay = testbed.connected_driver(), 600
+    # The delay exceeds the margin of a tenth that Java and Node keep, which would otherwise hide a wrong start.
+    driver, delay = testbed.connected_driver(), 1_000
     testbed.delay_responses(delay)
     lease = driver.acquire("a")
     taken = testbed.rival.enqueue("a")

@@ -33,7 +33,7 @@ static struct timespec shifted(struct timespec time, int64_t by) {
 int clock_gettime(clockid_t clock, struct timespec *time) {
   int64_t lost = lost_time();
   int result = syscall(SYS_clock_gettime, clock, time);
-  if (result == 0 && (clock == CLOCK_MONOTONIC || clock == CLOCK_MONOTONIC_COARSE || clock == CLOCK_BOOTTIME)) *time = shifted(*time, -lost);
+  if (result == 0 && (clock == CLOCK_MONOTONIC || clock == CLOCK_MONOTONIC_COARSE || clock == CLOCK_BOOTTIME || clock == CLOCK_REALTIME)) *time = shifted(*time, -lost);
   return result;
 }
 
@@ -41,6 +41,6 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
 // A condition does not show its clock, but only a wall-clock deadline is after the year 2000.
 int pthread_cond_timedwait(pthread_cond_t *condition, pthread_mutex_t *mutex, const struct timespec *deadline) {
   int is_wall_clock = deadline->tv_sec > 946684800;
-  struct timespec real = shifted(*deadline, is_wall_clock ? 0 : lost_time());
+  struct timespec real = shifted(*deadline, lost_time());
   return pthread_cond_clockwait(condition, mutex, is_wall_clock ? CLOCK_REALTIME : CLOCK_MONOTONIC, &real);
 }

@@ -26,8 +26,10 @@ def a_stale_token_loses_the_lease_but_the_claim_stays_until_the_release(testbed)
         testbed.stays_held(0, lease)
     # The store does not have the leases revoked, because the next token is also below this floor.
     cluster.restart_store(testbed.stack, LEASEHOLD__FLOOR=str(released.token + 2**45))
+    # The store refuses a read of one lease, and a write of the other.
+    released.send("increment").fails("LOST")
+    expiring.send("store", call="put", keys=["counter"], size=1).fails("LOST")
     for lease in released, expiring:
-        lease.send("increment").fails("LOST")
         expect(lease.check() is None, "`check` succeeds after the store has refused the token")
         lease.wait_for_loss()
         expect(cluster.counter(lease.resource) == 1, "a stale token has changed the counter")
@@ -88,7 +90,7 @@ def a_write_under_a_grant_that_has_timed_out_does_not_undo_a_later_write(testbed
         cases.append((lease, relay, recordings, lease.write("put", "progress", "running"), mutation, handle, expected))
 
     for lease, relay, recordings, delayed, mutation, handle, expected in cases:
-        delayed.fails()
+        delayed.fails("UNAVAILABLE")
         expect(len(recordings) == 1, f"a write with an unknown outcome was sent {len(recordings)} times")
         record_requests(relay, "progress")
         relay.reset()
