@@ -14,7 +14,6 @@ mod harness;
 mod http;
 mod jobs;
 mod kinds;
-mod lease_service;
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 mod linux;
 mod listings;
