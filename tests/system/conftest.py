@@ -1,6 +1,7 @@
 """Options and fixtures for all pytest suites. LEASEHOLD_BINARY selects the binary under test, as it does for the scripts."""
 
 import os
+import random
 import signal
 from unittest import mock
 
@@ -38,6 +39,14 @@ def pytest_runtest_makereport(item, call):
 @pytest.fixture(scope="session")
 def long(pytestconfig):
     return pytestconfig.getoption("long")
+
+
+@pytest.fixture
+def seed(long):
+    """The seed of a generated test. It is fixed, so that the gate fails only for a change. With --long, it is new."""
+    seed = random.SystemRandom().randrange(10**9) if long else 1
+    print(f"seed {seed}")
+    return seed
 
 
 @pytest.fixture

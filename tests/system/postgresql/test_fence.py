@@ -111,12 +111,13 @@ def test_invalid_argument_errors_list_the_allowed_values(primary, accounts):
             assert "expected" in refused("22023", lambda: fence(app, *arguments)), arguments
 
 
-def test_random_writes_get_the_same_results_as_in_the_store(primary, accounts, cluster, embedded):
+@pytest.mark.safety
+def test_random_writes_get_the_same_results_as_in_the_store(primary, accounts, cluster, embedded, seed):
     store = stub(embedded)
     # From now on, the store believes the proofs of new leases, also after their release. So only its marks refuse tokens.
     log_of(store, "first", cluster.acquire("first"))
     tokens = {resource: [cluster.acquire(resource) for _ in range(13)] for resource in "abc"}
-    choose, seen, newest = random.Random(), {}, {}
+    choose, seen, newest = random.Random(seed), {}, {}
     with primary.connect("app", autocommit=True) as app:
         for _ in range(3000):
             resource = choose.choice("abc")
@@ -137,6 +138,7 @@ def test_random_writes_get_the_same_results_as_in_the_store(primary, accounts, c
     assert len(seen) == 4 and min(seen.values()) > 20, seen
 
 
+@pytest.mark.safety
 def test_slow_writers_never_overwrite_data_from_a_newer_holder(primary, accounts):
     with primary.connect(autocommit=True) as admin:
         admin.execute("create table history (number serial, token bigint)")
@@ -175,6 +177,7 @@ def test_slow_writers_never_overwrite_data_from_a_newer_holder(primary, accounts
     assert counts["done"] > 50 and counts["stale"] > 50, counts
 
 
+@pytest.mark.safety
 def test_raise_floor_and_retried_writes_wait_for_replication(primary, standby):
     """A naive protocol acknowledges a retried write from the visible mark, although no standby has that mark."""
 
@@ -194,6 +197,7 @@ def test_raise_floor_and_retried_writes_wait_for_replication(primary, standby):
         assert cancelled_while_it_waits("select leasehold.raise_floor(2000)")
 
 
+@pytest.mark.safety
 def test_a_raised_token_floor_applies_to_already_open_transactions(primary, accounts):
     with primary.connect(autocommit=True) as admin, primary.connect("app") as early, primary.connect("app") as open_one:
         early.isolation_level = psycopg.IsolationLevel.REPEATABLE_READ
@@ -232,6 +236,7 @@ def test_the_recipe_in_rust_works(primary, accounts, cluster, rust_programs):
     assert_pays(primary, cluster, rust_programs["pay"])
 
 
+@pytest.mark.safety
 def test_the_engine_agrees_with_the_model(primary, rust_programs):
     """The same suite as for the embedded engine."""
     environment = os.environ | {"LEASEHOLD_TEST_POSTGRES": primary.url()}

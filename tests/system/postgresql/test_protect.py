@@ -77,6 +77,7 @@ def test_a_partition_cannot_allow_more_than_its_protected_parent(primary):
     refused("2BP01", lambda: primary.sql("select leasehold.unprotect('all_orders')"))
 
 
+@pytest.mark.safety
 def test_a_protected_table_can_be_modified_only_after_a_successful_fence_call(primary, accounts):
     primary.sql("begin", "select leasehold.fence('setup', 1)", "insert into accounts values ('8', 0)", "commit")
     with primary.connect("app", autocommit=True) as app:
@@ -97,6 +98,7 @@ def test_a_protected_table_can_be_modified_only_after_a_successful_fence_call(pr
         assert app.execute("select balance from accounts where id = '7'").fetchall() == [(1,)]
 
 
+@pytest.mark.safety
 def test_a_retried_write_has_no_effect_in_any_statement_order(primary, accounts):
     new, repeat = "select leasehold.fence('order/new', 10)", "select leasehold.fence('order/repeat', 7, 1)"
     change, undone = "update accounts set balance = balance", f"savepoint s; {new}; rollback to s"

@@ -121,6 +121,7 @@ def keeps_the_data_of_the_successor(server, protocol, old_comes_first, point, va
 
 
 @pytest.mark.parametrize("protocol", [*WRONG, the_fence_comes_first_in_the_transaction])
+@pytest.mark.safety
 def test_only_the_correct_protocol_survives_every_interleaving(primary, protocol):
     primary.sql(
         "create schema tried", "create table tried.mark (token bigint)", "create table tried.data (id int primary key, token bigint, value text)"

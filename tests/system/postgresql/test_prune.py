@@ -34,8 +34,8 @@ def count(server, table):
     return server.sql(f"select count(*) from leasehold.{table}")[0][0]
 
 
-def test_random_prunes_refuse_no_live_lease_and_accept_no_old_token(primary):
-    seed = random.SystemRandom().randrange(10**9)
+@pytest.mark.safety
+def test_random_prunes_refuse_no_live_lease_and_accept_no_old_token(primary, seed):
     choose, held, newest, deleted, refusals = random.Random(seed), {}, {}, 0, 0
     word = lambda longest: "".join(choose.choices("ab/ä#", [4, 4, 2, 1, 1], k=choose.randint(1, longest)))
     with primary.connect(autocommit=True) as admin:
@@ -130,6 +130,7 @@ def test_the_libraries_leave_the_prunes_to_a_store_on_the_same_database(primary,
         assert fence_lease(app, "order/0", 1000) is None
 
 
+@pytest.mark.safety
 def test_a_snapshot_from_before_a_prune_accepts_no_old_token(primary, accounts):
     with primary.connect("app") as app, primary.connect(autocommit=True) as admin:
         app.execute("set transaction isolation level repeatable read; select")

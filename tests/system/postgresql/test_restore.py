@@ -80,6 +80,7 @@ def test_a_restore_survives_kills_and_accepts_no_late_write(directory, primary, 
     assert "needs an empty store" in client.attempt("data", "restore", file).stderr
 
 
+@pytest.mark.safety
 def test_a_restore_never_makes_the_fence_of_an_application_accept_a_stale_token(primary, cluster, backup):
     file, _, tokens = backup
     client = Client(cluster.endpoints, Replica(cluster, primary.url("store"), UNREPLICATED).address())

@@ -327,6 +327,7 @@ def test_a_new_database_must_be_bound_before_use_and_supports_pruning(primary, s
         install(primary.url())
 
 
+@pytest.mark.safety
 def test_stale_tokens_are_refused_even_after_high_water_marks_are_lost(primary, cluster, client):
     with primary.connect(autocommit=True) as app:
         client.run("data", "prune", "other/")
@@ -402,6 +403,7 @@ RESTORES = {
 
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize("how", RESTORES)
+@pytest.mark.safety
 def test_a_store_is_unbound_after_its_database_went_back(directory, cluster, how, restarts):
     server, resource = start_primary(directory), f"restored/{how}/{restarts}"
     start = lambda: Replica(cluster, server.url("store"), UNREPLICATED)

@@ -28,6 +28,7 @@ def wait_until_blocked(server, connection):
     wait_for(lambda: server.sql(f"select 1 from pg_locks where pid = {connection.info.backend_pid} and not granted"), "a blocked session")
 
 
+@pytest.mark.safety
 def test_a_fence_whose_transaction_ends_before_any_write_is_refused(database):
     lease = {"resource": "r", "token": 10, "ttl_ms": 60_000, "is_shared": False}
     database.sql("grant set on parameter session_replication_role to app")
@@ -67,12 +68,17 @@ def test_a_fence_in_the_transaction_of_its_write_is_accepted(database):
     assert database.sql("select n, (select count(*) from leasehold.commit_check) from plain") == [(9, 0)]
 
 
+@pytest.mark.safety
 def test_a_shared_lease_permits_no_write_unless_an_exclusive_one_is_fenced_too(database):
     insert = "insert into accounts values (nextval('ids'), 1)"
     with database.connect("app") as app:
         fence_lease(app, 10, 60_000, is_shared=True)
         refused("LH004", lambda: app.execute(insert))
         app.rollback()
+        # A table that is not protected is checked at the commit.
+        fence_lease(app, 10, 60_000, is_shared=True)
+        app.execute(WRITE)
+        refused("LH006", app.commit)
         for kinds in (True, False), (False, True):
             [fence_lease(app, 10, 60_000, f"is shared: {is_shared}", is_shared) for is_shared in kinds]
             app.execute(insert)
@@ -195,6 +201,7 @@ def test_a_fence_that_may_not_end_the_old_holder_says_so(primary):
 
 
 @pytest.mark.parametrize("level", ["read committed", "repeatable read", "serializable"])
+@pytest.mark.safety
 def test_a_commit_after_the_release_loses_no_update(database, level):
     def add_one(connection, token):
         connection.execute(f"set transaction isolation level {level}")
