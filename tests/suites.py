@@ -1,8 +1,8 @@
 """The slow suites that tests/run.py runs: their commands, their prerequisites and their groups. Each also has a line in subjects.toml."""
 
 import dataclasses
+import enum
 
-SUBJECTS = ("core", "raft", "store", "port", "cli", "clients", "deploy", "docs")
 TOOLS = " ".join(f"--package=leasehold-{tool}" for tool in ["sim", "model", "chaos", "attack", "cost"])
 # With an example, cargo enables the features of `cargo test --workspace`, and reuses its libraries.
 RUST_DRIVER = "cargo build --locked --workspace --example conformance-driver"
@@ -16,31 +16,34 @@ PYTHON_DRIVERS = "target/python-client/bin/python clients/python/tests/drivers"
 JAVA_DRIVER, NODE_DRIVER = "tests/conformance/drivers/java", "target/node/bin/node clients/node/tests/driver.mjs"
 WHEEL, JARS, NPM_PACKAGE = (f"clients/{language}/test build" for language in ("python", "java", "node"))
 FENCE_DRIVERS = " && ".join(f"tests/system/postgresql/drivers/{language}/build" for language in ("go", "java", "rust"))
+PREVIOUS_RELEASE = "tests/build-previous-release"
 RELEASE_TOOLS = "docker helm java node syft"
 # This build reuses the libraries of the quick tests, and does not overwrite their binary.
 PORTABLE = (
-    "cargo test --locked --package=leasehold --test all --features=test-build,portable,leasehold-testkit/portable "
+    "cargo test --locked --package=leasehold --test quick --test e2e --features=test-build,portable,leasehold-testkit/portable "
     """--config 'build.build-dir="target"' --target-dir target/portable"""
 )
-# The unit tests are built before the first suite, because a build at idle priority would block other suites on cargo's lock for minutes.
+# The unit tests are built before the first suite, because that build would block other suites on cargo's lock for minutes.
 UNITS = "cargo test --locked --workspace --lib --bins --no-run --config=profile.dev.package.leasehold-sim.opt-level=0"
 CLIPPY = "cargo clippy --locked --workspace --all-targets"
-QUICK_TESTS = "cargo test --locked --workspace"
+E2E = "cargo test --locked --workspace --test e2e"
+# The tests of the crates, and the end-to-end tests.
+RUST_TESTS = f"{E2E} --tests"
 PUBLISH = "cargo publish --locked --workspace --dry-run --allow-dirty --target-dir target/publish"
 MUTATOR, MUTATE = f"{BUILDS['debug']} --bin=leasehold-mutations", "target/debug/leasehold-mutations run"
-# From crates that build quickly.
-TEN_MUTATIONS = [
-    "client-a-late-proof-revives-a-lost-lease",
-    "client-pushed-grant-is-believed",
-    "client-ttl-counted-from-the-response",
-    "core-ended-ids-are-not-remembered",
-    "core-last-come-first-served",
-    "core-tokens-start-again",
-    "disk-failed-sync-is-tried-again",
-    "disk-groups-are-not-synced",
-    "fence-floor-ignored",
-    "fence-smaller-token-admitted",
-]
+# The minutes of each build that only some suites outside the gate's core need, with a debug profile.
+BUILD_MINUTES = {WHEEL: 1.5, UNITS: 0.5, PREVIOUS_RELEASE: 2}
+
+
+class Gate(enum.Enum):
+    """Whether the gate runs a suite. It runs only suites that a slow machine cannot fail."""
+
+    CORE = "core"
+    IF_CHANGED = "if changed"  # if one of its subjects has changed, and the budget allows it
+    NEVER = "full"
+
+
+CORE, IF_CHANGED = Gate.CORE, Gate.IF_CHANGED
 
 
 @dataclasses.dataclass
@@ -48,29 +51,30 @@ class Suite:
     """A shell command for each profile, minimums for some of its counters, and its prerequisites.
 
     With minimums, `--json FILE` is added at the end of the command, or instead of JSON.
+    $BINARIES is the directory of the workspace's binaries, and $LEASEHOLD_BINARY is the binary under test.
     """
 
     name: str
-    command: str | None = None  # for --full, and with `gate` also for the gate
+    command: str | None = None  # for all profiles but the long one
     long: str | None = None
     minimums: dict = dataclasses.field(default_factory=dict)
-    gate: bool = False
+    gate: Gate = Gate.NEVER
     tools: str = ""  # arguments of tests/install
     binaries: str = "leasehold"  # of the workspace
     needs: tuple = ()  # commands that build other programs
-    is_in_profiles: bool = True  # if not, it runs only by its name or a subject
+    is_release: bool = False  # if so, it needs release builds in every profile
+    handles_stalls: bool = False  # if so, it repeats its own tests after a stall; see stalls.py
 
 
-def cpu_bound_suites(seed, profile):
-    """The suites whose results do not depend on time. They get the CPU time that the others leave idle."""
-    model = "target/release/leasehold-model"
-    sweep, replays = (48, 3) if profile == "debug" else (120, 10)
+def cpu_bound_suites(seed):
+    """The suites whose results do not depend on time. They run beside the waiting suites."""
+    model = "$BINARIES/leasehold-model"
 
     def seeds(count):
         return f"--seeds {seed}..{seed + count}"
 
-    def sim(name, command, long, minimums, gate=False):
-        commands = [it and f"target/{profile}/leasehold-sim {it}" for it in (command, long)]
+    def sim(name, command, long, minimums, gate=Gate.NEVER):
+        commands = [it and f"$BINARIES/leasehold-sim {it}" for it in (command, long)]
         return Suite(name, *commands, minimums, gate, binaries="leasehold-sim")
 
     per_120_seeds = {
@@ -97,38 +101,41 @@ def cpu_bound_suites(seed, profile):
         "adoptions": 15,
         "cluster_rollbacks": 30,
     }
-    # A third of the seeds must reach a fifth of each count, because rare events are not spread evenly.
-    per_sweep = {"seeds": sweep} | {counter: least / 5 if profile == "debug" else least for counter, least in per_120_seeds.items()}
+    # Fewer seeds must reach less than their share, because rare events are not spread evenly.
+    per_104_seeds = {"seeds": 104} | {counter: least / 2 for counter, least in per_120_seeds.items()}
+    per_16_seeds = {"seeds": 16} | {counter: least / 50 for counter, least in per_120_seeds.items() if least >= 200}
     return [
-        sim("simulation", f"sweep --seeds 0..{sweep}", f"sweep {seeds(2_000)}", per_sweep, gate=True),
-        sim("slow-scenarios", "sweep --slow --seeds 0..50", f"sweep --slow {seeds(500)}", {"seeds": 50}, gate=True),
-        sim("replay", f"meta --seeds 0..{replays}", f"meta {seeds(50)}", {"replayed_seeds": replays}, gate=True),
+        Suite("clippy", f"{CLIPPY} -- -D warnings", gate=CORE, binaries=""),
+        Suite("generated-code", "cargo test --locked --package=leasehold-codegen --features=generator --test generated", gate=CORE, binaries=""),
+        sim("simulation", "sweep --seeds 0..16", None, per_16_seeds, gate=CORE),
+        sim("more-seeds", "sweep --seeds 16..120", f"sweep {seeds(2_000)}", per_104_seeds, gate=IF_CHANGED),
+        sim("slow-scenarios", "sweep --slow --seeds 0..50", f"sweep --slow {seeds(500)}", {"seeds": 50}, gate=CORE),
+        sim("replay", "meta --seeds 0..3", f"meta {seeds(50)}", {"replayed_seeds": 3}, gate=CORE),
         sim("damage", "damage --depth sample", f"damage --seed {seed}", {"corruptions": 2_000, "power_cuts": 300, "planted_bugs_noticed": 7}),
         sim("sim-load", None, "load", {"load_tests": 7}),
         sim("sim-mutations", "mutations --seeds 0..300", None, {"planted_bugs_noticed": 39}),
-        # Uses the same features as the main build, to avoid rebuilding libraries.
-        Suite("tools", f"cargo test --locked --release {TOOLS} --test '*'"),
+        Suite("tool-commands", "cargo test --locked --workspace --test command --test search", gate=IF_CHANGED, binaries=""),
         # Without optimisation, because each of these programs would take minutes to link.
         Suite(
             "tool-units",
             f"{UNITS} 2>&1 | tee -a /dev/stderr | grep -oE 'target/debug/build/.*/leasehold_(sim|model|chaos|attack|cost)-[0-9a-f]+' | xargs -n1 env",
+            gate=IF_CHANGED,
             binaries="",
             needs=(UNITS,),
         ),
         Suite("platforms", "tests/platforms", "tests/platforms --long", tools="go", binaries=""),
         Suite("model", f"{model} check try members-shrink members-copies", f"{model} check", {"model_states": 750_000}, binaries="leasehold-model"),
         Suite("model-mutations", f"{model} mutants", None, {"planted_bugs_noticed": 54}, binaries="leasehold-model"),
-        Suite("python-lint", "clients/python/test lint", gate=True, binaries=""),
-        Suite("comparison-lint", f"{CLIPPY} --manifest-path benchmarks/comparison/Cargo.toml -- -D warnings", gate=True, tools="protoc", binaries=""),
+        Suite("python-lint", "clients/python/test lint", gate=IF_CHANGED, binaries=""),
         Suite(
-            "ten-mutations",
-            f"{MUTATE} --test-seconds 1800 {' '.join(TEN_MUTATIONS)}",
-            None,
-            {"planted_bugs_noticed": 10},
+            "comparison-lint",
+            f"{CLIPPY} --manifest-path benchmarks/comparison/Cargo.toml -- -D warnings",
+            gate=IF_CHANGED,
+            tools="protoc",
             binaries="",
-            needs=(MUTATOR,),
         ),
         Suite("all-seeds", None, "ALL_SEEDS=1 cargo test --locked --package=leasehold-raft --test all", binaries=""),
+        Suite("new-cases", None, f"PROPTEST_RNG_SEED={seed} cargo test --locked -p leasehold-core -p leasehold-disk -p leasehold-fence", binaries=""),
         Suite("publish", f"{PUBLISH} --no-verify", PUBLISH, binaries=""),
         # libFuzzer writes new inputs to its first directory, so the tracked corpus stays unchanged.
         Suite(
@@ -160,46 +167,65 @@ def measuring_suites():
             {"attacks": 17, "honest_grants": 20_000},
             tools="ip",
             binaries="leasehold leasehold-attack",
+            is_release=True,
         ),
-        # At idle priority, this suite's node could exceed its startup timeout.
-        Suite("cost", "target/release/leasehold-cost check", tools="valgrind strace", binaries="leasehold leasehold-cost"),
-        Suite("memory", "pytest tests/system/test_memory.py"),
+        Suite("cost", "target/release/leasehold-cost check", tools="valgrind strace", binaries="leasehold leasehold-cost", is_release=True),
+        Suite("memory", "pytest tests/system/test_memory.py", is_release=True),
         Suite("log-burst", None, "tests/faults/log-burst", binaries=""),
         Suite("benchmarks", None, "benchmarks/comparison/brief", tools="go go-drivers ip java node postgresql protoc", needs=(WHEEL,)),
     ]
 
 
 def chaos(name, command, long, minimums):
-    commands = [it and f"target/release/leasehold-chaos {it}" for it in (command, long)]
+    commands = [it and f"$BINARIES/leasehold-chaos {it}" for it in (command, long)]
     return Suite(name, *commands, minimums, tools="ip nft strace", binaries="leasehold leasehold-chaos")
 
 
 def timed_suites(seed):
-    """The suites that check timeouts. They run one at a time."""
+    """The suites that check timeouts. No other suite runs beside them."""
+
+    def safety(name, driver, build, tools="", options="", gate=CORE):
+        command = f"tests/conformance/run.py --safety {options} JSON -- {driver}"
+        minimums = {"scenarios": 27, "rival_attempts": 50}
+        return Suite(f"safety-{name}", command, None, minimums, gate, tools=f"{tools} openssl", needs=(build,), handles_stalls=True)
 
     def conformance(name, driver, build, tools="", options=""):
         minimums = {"scenarios": 78 if "--without-shards" in options else 93, "input_rows": 100, "leases": 11_000, "rival_attempts": 200}
         minimums |= {"sequences": 3, "faults": 20, "losses": 15, "refusals": 10}
         command = f"tests/conformance/run.py {options} JSON -- {driver}"
-        return Suite(f"conformance-{name}", command, None, minimums, gate=True, tools=f"{tools} openssl", needs=(build,))
+        return Suite(f"conformance-{name}", command, None, minimums, gate=IF_CHANGED, tools=f"{tools} openssl", needs=(build,), handles_stalls=True)
 
     # `grep` fails unless both filters match a test.
-    sequences = "cargo test --locked --workspace --test all -- procedures:: elections:: | tee -a /dev/stderr | grep -c 'ok. [1-9]' | grep -x 2"
+    sequences = f"{RUST_TESTS} -- procedures:: elections:: | tee -a /dev/stderr | grep -c 'ok. [1-9]' | grep -x 2"
     drivers, java, node = PYTHON_DRIVERS, JAVA_DRIVER, NODE_DRIVER
     shards = (
         f"tests/conformance/shards.py target/debug/examples/conformance-driver target/go-driver '{drivers}/blocking.py' '{drivers}/asynchronous.py'"
     )
     six_drivers = ["target/debug/examples/conformance-driver", "target/go-driver", f"{drivers}/blocking.py", f"{drivers}/asynchronous.py", java, node]
     return [
-        # `.ci/run` runs these tests itself, on a minimal system.
-        Suite("quick-tests", QUICK_TESTS, binaries="", needs=(f"{QUICK_TESTS} --no-run",), is_in_profiles=False),
+        safety("rust", "target/debug/examples/conformance-driver", RUST_DRIVER),
+        safety("go", "target/go-driver", GO_DRIVER, "go"),
+        safety("java", java, JARS, "java", "--without-shards"),
+        safety("node", node, NPM_PACKAGE, "node", "--without-shards"),
+        safety("python", f"{drivers}/blocking.py", WHEEL, gate=IF_CHANGED),
+        Suite(
+            "server-scenarios",
+            "tests/conformance/run.py --scenarios JSON -- target/debug/examples/conformance-driver",
+            None,
+            {"scenarios": 93},
+            gate=IF_CHANGED,
+            tools="openssl",
+            needs=(RUST_DRIVER,),
+            handles_stalls=True,
+        ),
         Suite(
             "conformance-cli",
             'tests/conformance/run.py --only 87 JSON -- tests/conformance/drivers/cli "$LEASEHOLD_BINARY"',
             None,
             {"input_rows": 100},
-            gate=True,
+            gate=IF_CHANGED,
             tools="openssl",
+            handles_stalls=True,
         ),
         conformance("rust", "target/debug/examples/conformance-driver", RUST_DRIVER),
         conformance("go", "target/go-driver", GO_DRIVER, "go"),
@@ -215,15 +241,6 @@ def timed_suites(seed):
             needs=(RUST_DRIVER, GO_DRIVER, WHEEL, JARS, NPM_PACKAGE),
         ),
         Suite(
-            "counter",
-            f"tests/conformance/counter.py target/debug/examples/conformance-driver target/go-driver '{drivers}/blocking.py' {java} '{node}'",
-            None,
-            {"drivers": 5, "losses": 5, "increments": 50},
-            gate=True,
-            tools="go java node",
-            needs=(RUST_DRIVER, GO_DRIVER, WHEEL, JARS, NPM_PACKAGE),
-        ),
-        Suite(
             "shards",
             f"TMPDIR=/dev/shm {shards} --work count",
             f"{shards} --shards 1024 --workers 20 --ttl 10000",
@@ -232,7 +249,6 @@ def timed_suites(seed):
             needs=(RUST_DRIVER, GO_DRIVER, WHEEL),
         ),
         Suite("conformance-mutations", "tests/conformance/mutations.py", None, {"planted_bugs_noticed": 96}, tools="go openssl", needs=(GO_DRIVER,)),
-        Suite("sequence-mutations", "tests/conformance/sequence_mutations.py", None, {"planted_bugs_noticed": 8}, tools="java node", needs=(JARS,)),
         # As on a Mac, `sh` is bash. `grep` fails if the filters match no tests.
         Suite(
             "portable",
@@ -258,54 +274,60 @@ def timed_suites(seed):
             "tests/system/kubernetes/run.py --long",
             tools=f"kubernetes ip nft openssl postgresql prometheus {RELEASE_TOOLS}",
             needs=("deploy/release",),
+            is_release=True,
         ),
-        chaos("increments", None, "run --profile increments --minutes 10", {"acknowledged_increments": 200_000, "sigkills": 80}),
         Suite("mutations", None, f"{MUTATE} --all", {"planted_bugs_noticed": 150}, binaries="", needs=(MUTATOR,)),
     ]
 
 
 def waiting_suites(seed):
-    """The suites with real processes that only wait for states. With release builds, one of them runs beside the timed suites."""
+    """The suites with real processes that mostly wait for states."""
     fences = "tests/system/postgresql/libraries"
+    postgresql = f"pytest tests/system/postgresql --ignore={fences}"
     files = "pytest tests/system/fenced_files -n 2 --dist loadscope"
     return [
-        Suite("privileged", "cargo test --locked --workspace --tests -- --ignored --skip engines::postgres::", binaries=""),
-        Suite("demo", '"$LEASEHOLD_BINARY" demo'),
-        Suite("book", "pytest tests/system/book", gate=True, tools="mdbook"),
+        Suite("e2e", f"tests/minimal-debian {E2E}", gate=CORE, tools="debootstrap", binaries="", needs=(f"{E2E} --no-run",)),
+        Suite("privileged", f"{RUST_TESTS} -- --ignored --skip engines::postgres::", binaries=""),
+        Suite("busy-demo", 'tests/busy 10 "$LEASEHOLD_BINARY" demo', gate=IF_CHANGED),
+        Suite("runner", "pytest tests/system/runner", gate=CORE),
+        Suite("book", "pytest tests/system/book", gate=CORE, tools="mdbook"),
         Suite("guides", "pytest tests/system/test_guides.py", tools="curl jq openssl"),
-        Suite("python", 'clients/python/test "$LEASEHOLD_BINARY"', gate=True, tools="postgresql", needs=(WHEEL,)),
-        Suite("go", 'clients/go/test "$LEASEHOLD_BINARY"', gate=True, tools="go", needs=(GO_DRIVER,)),
-        Suite("java", 'clients/java/test "$LEASEHOLD_BINARY"', gate=True, tools="java openssl", needs=(JARS,)),
-        Suite("node", 'clients/node/test "$LEASEHOLD_BINARY"', gate=True, tools="node", needs=(NPM_PACKAGE,)),
+        Suite("python-tests", 'clients/python/test "$LEASEHOLD_BINARY"', gate=IF_CHANGED, tools="postgresql", needs=(WHEEL,)),
+        Suite("go-tests", 'clients/go/test "$LEASEHOLD_BINARY"', gate=IF_CHANGED, tools="go", needs=(GO_DRIVER,)),
+        Suite("go-guides", """clients/go/test "$LEASEHOLD_BINARY" -run 'Readme|Documents|Guide'""", gate=IF_CHANGED, tools="go"),
+        Suite("java-tests", 'clients/java/test "$LEASEHOLD_BINARY"', gate=IF_CHANGED, tools="java openssl", needs=(JARS,)),
+        Suite("node-tests", 'clients/node/test "$LEASEHOLD_BINARY"', gate=IF_CHANGED, tools="node", needs=(NPM_PACKAGE,)),
         Suite(
             "library-guides",
             "pytest tests/system/test_library_guides.py tests/system/java",
-            gate=True,
+            gate=IF_CHANGED,
             tools="java node postgresql",
             needs=(JARS, NPM_PACKAGE),
         ),
         Suite("monitoring", "pytest tests/system/monitoring", tools="prometheus"),
         chaos("power-cuts", "power", f"power --seed {seed}", {"power_cuts": 100, "controls_that_lost_something": 2}),
-        Suite("chart", "pytest tests/system/test_chart_values.py", gate=True, tools="helm"),
-        Suite("compose", "pytest tests/system/test_compose.py", tools="docker compose", needs=("deploy/build-image.sh",)),
+        Suite("chart", "pytest tests/system/test_chart_values.py", gate=IF_CHANGED, tools="helm"),
+        Suite("compose", "pytest tests/system/test_compose.py", tools="docker compose", needs=("deploy/build-image.sh",), is_release=True),
         Suite(
             "packages",
             "pytest tests/system/packages",
             tools=f"compose curl debootstrap go ip jq mandoc openssl rpm systemd {RELEASE_TOOLS}",
             needs=("deploy/release",),
+            is_release=True,
         ),
         Suite("web-ui", "pytest tests/system/web_ui", tools="chromium ip"),
+        Suite("safety-postgresql", f"{postgresql} -n 4 -m safety", gate=CORE, tools="postgresql ps"),
         # In parallel, because many of its tests wait for a timeout of the store.
-        Suite("postgresql", f"pytest tests/system/postgresql -n 8 --ignore={fences}", gate=True, tools="postgresql pgbouncer openssl ps"),
+        Suite("postgresql", f"{postgresql} -n 8", f"{postgresql} -n 8 --long", gate=IF_CHANGED, tools="postgresql pgbouncer openssl ps"),
         Suite(
             "library-fences",
             f"{FENCE_DRIVERS} && pytest {fences} -n 3 --dist loadgroup",
             f"{FENCE_DRIVERS} && pytest {fences} --long",
-            gate=True,
+            gate=IF_CHANGED,
             tools="go go-drivers java node postgresql pgbouncer",
             needs=(WHEEL, JARS, NPM_PACKAGE),
         ),
-        Suite("issuers", "pytest tests/system/teams/test_tokens.py tests/system/teams/test_quotas.py -n 6", gate=True, tools="postgresql"),
+        Suite("issuers", "pytest tests/system/teams/test_tokens.py tests/system/teams/test_quotas.py -n 6", gate=IF_CHANGED, tools="postgresql"),
         Suite(
             "issuer-libraries", "pytest tests/system/teams/test_libraries.py -n 4", tools="go java node", needs=(PLAIN_GO_DRIVER, JARS, NPM_PACKAGE)
         ),
@@ -313,8 +335,8 @@ def waiting_suites(seed):
         Suite("full-store", "pytest tests/system/teams/test_full_store.py -n 2"),
         Suite("files", files, f"{files} --long", tools="seaweedfs"),
         Suite("databases", "pytest tests/system/test_databases.py", tools="databases"),
-        Suite("upgrade", "pytest tests/system/test_upgrade.py", tools="postgresql", needs=("tests/build-previous-release",)),
-        Suite("fixtures", "pytest tests/system/fixtures", gate=True, tools="postgresql"),
+        Suite("upgrade", "pytest tests/system/test_upgrade.py", tools="postgresql", needs=(PREVIOUS_RELEASE,)),
+        Suite("fixtures", "pytest tests/system/fixtures", gate=CORE, tools="postgresql"),
         Suite(
             "soak",
             None,
@@ -327,10 +349,10 @@ def waiting_suites(seed):
     ]
 
 
-def groups(seed, profile):
-    """All suites by group. `profile` is the directory of their binaries in target: debug or release."""
+def groups(seed):
+    """All suites by group."""
     return {
-        "cpu-bound": cpu_bound_suites(seed, profile),
+        "cpu-bound": cpu_bound_suites(seed),
         "measuring": measuring_suites(),
         "timed": timed_suites(seed),
         "waiting": waiting_suites(seed),

@@ -137,10 +137,9 @@ def parse_options():
     parser.add_argument("--leasehold", default=testkit.LEASEHOLD, metavar="BINARY", help="by default $LEASEHOLD_BINARY, or the release build")
     parser.add_argument("--only", type=chosen, default=[], metavar="N,...", help="run only these scenarios")
     safety = [scenario for scenario in SCENARIOS if scenario.number in SAFETY]
+    parser.add_argument("--scenarios", dest="only", action="store_const", const=SCENARIOS, help="run all scenarios, but no sequence")
     parser.add_argument("--safety", dest="only", action="store_const", const=safety, help="run only the scenarios that guard safety")
-    parser.add_argument(
-        "--seeds", type=seeds, default=[], metavar="N,A..B", help="run only the generated sequences with these seeds"
-    )
+    parser.add_argument("--seeds", type=seeds, default=[], metavar="N,A..B", help="run only the generated sequences with these seeds")
     parser.add_argument("--rows", default="", metavar="REGEX", help="in scenario 87, run only the rows of inputs.py with such a name")
     parser.add_argument("--without-shards", dest="has_shards", action="store_false", help="for a library that has no shards")
     parser.add_argument("--jobs", type=int, default=JOBS, metavar="N", help=f"run this many scenarios at a time; by default {JOBS}")
