@@ -10,11 +10,12 @@ permissions:
   contents: read
 
 jobs:
+  # Takes 25 to 35 minutes on two cores. The limit leaves room for a slow runner.
   gate:
     uses: ./.github/workflows/part.yml
     with: { part: gate, minutes: 60 }
 
-  # The README's two commands, on each platform.
+  # The README's two commands and the end-to-end tests, on each platform.
   readme:
     strategy:
       fail-fast: false
@@ -35,6 +36,7 @@ jobs:
       - uses: Swatinem/rust-cache@v2
       - run: cargo demo
       - run: cargo test --workspace
+      - run: cargo test --workspace --test e2e
       - run: clients/go/test target/debug/leasehold
       - name: Run the manual's example for Python
         run: |

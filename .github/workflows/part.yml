@@ -17,9 +17,11 @@ jobs:
     env:
       # Pinned, because lints and the instruction counts of benchmarks/cost depend on the compiler.
       RUSTUP_TOOLCHAIN: 1.100.1
+      # The commit before an ordinary push. For a pull request, the gate finds its base by itself.
+      GATE_BASE: ${{ !github.event.created && !github.event.forced && github.event_name == 'push' && github.event.before || '' }}
     steps:
       - uses: actions/checkout@v7
-        # The suite `upgrade` builds the previous release from the history.
+        # The gate compares with an earlier commit, and the suite `upgrade` builds the previous release.
         with: { persist-credentials: false, fetch-depth: 0 }
       - uses: mamba-org/setup-micromamba@v3
         with: { init-shell: none }
