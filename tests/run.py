@@ -135,4 +135,7 @@ def main() -> None:
 
 
 if __name__ == "__main__":
+    # The first process of a PID namespace must reap the orphans, or tests wait forever for them to disappear. A shell does that.
+    if os.getpid() == 1:
+        os.execvp("bash", ["bash", "-c", '"$@"; exit', "bash", sys.executable, *sys.argv])
     main()
