@@ -196,7 +196,7 @@ def timed_suites(seed):
         return Suite(f"conformance-{name}", command, None, minimums, gate=IF_CHANGED, tools=f"{tools} openssl", needs=(build,), handles_stalls=True)
 
     # `grep` fails unless both filters match a test.
-    sequences = f"{RUST_TESTS} -- procedures:: elections:: | tee -a /dev/stderr | grep -c 'ok. [1-9]' | grep -x 2"
+    sequences = f"{E2E} --test all -- procedures:: elections:: | tee -a /dev/stderr | grep -c 'ok. [1-9]' | grep -x 2"
     drivers, java, node = PYTHON_DRIVERS, JAVA_DRIVER, NODE_DRIVER
     shards = (
         f"tests/conformance/shards.py target/debug/examples/conformance-driver target/go-driver '{drivers}/blocking.py' '{drivers}/asynchronous.py'"
