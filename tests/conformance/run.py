@@ -47,7 +47,7 @@ JOBS = 8
 # The scenarios that detect the planted bugs that give two holders or a late write. The gate runs them for every change.
 SAFETY = (1, 7, 8, 9, 10, 13, 14, 17, 18, 19, 20, 21, 26, 27, 28, 32, 40, 41, 47, 55, 65, 67, 70, 71, 73, 78, 81, 85, 91)
 # The words of the failures that no stall can explain.
-UNSAFE = ("TWO HOLDERS", "STILL VALID", "COUNTED TWICE")
+UNSAFE = ("TWO HOLDERS", "STILL VALID", "LATE WRITE", "COUNTED TWICE")
 
 
 class Outcome(NamedTuple):

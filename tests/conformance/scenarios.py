@@ -253,7 +253,7 @@ def a_lease_is_lost_before_its_release_is_answered(testbed):
     release = lease.send("release")
     testbed.rival.acquire("a")
     wait_for(testbed.withheld, "the release's answer in the relay")
-    expect(lease.check() is None, "`check` succeeds while the rival holds the resource")
+    expect(lease.check() is None, "STILL VALID: `check` succeeds while the rival holds the resource")
     testbed.resume()
     release.succeeds()
 
@@ -288,11 +288,11 @@ def a_loss_is_reported_and_a_late_renewal_does_not_undo_it(testbed):
     # Deliver only the late response. If it wrongly revived the lease, a refused renewal would hide that bug.
     testbed.hold(REQUESTS)
     for _ in range(20):
-        expect(lease.check() is None, "the lost lease is valid again")
+        expect(lease.check() is None, "STILL VALID: the lost lease is valid again")
         time.sleep(0.05)
     testbed.resume()
     expect(driver.acquire("a", wait=FOREVER).token > lease.token, "the lost lease was returned again")
-    expect(lease.check() is None, "the lost lease is valid again")
+    expect(lease.check() is None, "STILL VALID: the lost lease is valid again")
 
 
 @scenario(14)
@@ -340,7 +340,7 @@ def the_first_check_after_a_long_pause_fails(testbed):
     testbed.rival.acquire("a")
     check = lease.send("check")
     driver.signal(signal.SIGCONT)
-    expect(lease.check(check) is None, "`check` succeeds while the rival holds the resource")
+    expect(lease.check(check) is None, "STILL VALID: `check` succeeds while the rival holds the resource")
     lease.wait_for_loss()
 
 
@@ -352,7 +352,7 @@ def a_suspension_counts_for_check_and_for_the_watcher(testbed):
         lease = driver.acquire(f"checked/{number}", HOUR)
         testbed.stays_held(0, lease)
         driver.suspend(HOUR)
-        expect(lease.check() is None, "`check` succeeds after a suspension for a whole ttl")
+        expect(lease.check() is None, "STILL VALID: `check` succeeds after a suspension for a whole ttl")
 
     lease = driver.acquire("watched", HOUR)
     testbed.stays_held(500, lease)

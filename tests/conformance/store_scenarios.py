@@ -30,9 +30,9 @@ def a_stale_token_loses_the_lease_but_the_claim_stays_until_the_release(testbed)
     released.send("increment").fails("LOST")
     expiring.send("store", call="put", keys=["counter"], size=1).fails("LOST")
     for lease in released, expiring:
-        expect(lease.check() is None, "`check` succeeds after the store has refused the token")
+        expect(lease.check() is None, "STILL VALID: `check` succeeds after the store has refused the token")
         lease.wait_for_loss()
-        expect(cluster.counter(lease.resource) == 1, "a stale token has changed the counter")
+        expect(cluster.counter(lease.resource) == 1, "LATE WRITE: a stale token has changed the counter")
 
     # This expiry shows that the renewals have stopped. It also gives a premature Cancel the time to arrive.
     testbed.wait_for_count(expiring.resource, "holderCount", 0)
@@ -99,7 +99,7 @@ def a_write_under_a_grant_that_has_timed_out_does_not_undo_a_later_write(testbed
         wait_for(lambda: "error" not in lease.write(mutation, "progress", "done", handle).wait(), f"a later {mutation}")
         deliver_late(cluster, recordings[0])
         found = cluster.value(lease.resource, "progress")
-        expect(found == expected, f"a late put has undone an acknowledged {mutation}: the value is {found!r}")
+        expect(found == expected, f"LATE WRITE: a late put has undone an acknowledged {mutation}: the value is {found!r}")
         testbed.stays_held(0, lease)
 
 
@@ -174,7 +174,7 @@ def a_token_that_the_cluster_does_not_confirm_loses_the_lease(testbed):
     cluster.restart_store(testbed.stack)
     lease.send("increment").fails("LOST", naming="lease has ended")
     lease.wait_for_loss()
-    expect(cluster.counter("job") == 1, "an ended lease has changed the counter")
+    expect(cluster.counter("job") == 1, "LATE WRITE: an ended lease has changed the counter")
 
 
 @scenario(71, has_store=True)
@@ -189,7 +189,9 @@ def a_plain_read_under_a_lease_shuts_out_the_previous_holder(testbed):
         cluster.release(old)
         lease = driver.acquire(resource, HOUR, **options)
         driver.reads(name, "owner", "old")
-        expect("code" in cluster.call_store("Write", ["STALE_TOKEN"], **write), f"the previous holder has written to {name!r} after the read")
+        expect(
+            "code" in cluster.call_store("Write", ["STALE_TOKEN"], **write), f"LATE WRITE: the previous holder has written to {name!r} after the read"
+        )
 
     # After a restart, the store can check no token without the cluster.
     cluster.nodes[0].process.send_signal(signal.SIGSTOP)
@@ -213,7 +215,7 @@ def a_program_under_nested_locks_reads_with_the_outer_token_and_is_warned_if_it_
     cluster.release(old)
     driver = testbed.start_driver([cluster.binary, "lock", name, "--", cluster.binary, "lock", "inner", "--", *testbed.command])
     driver.reads(name, "owner", None)
-    expect("code" in cluster.call_store("Write", ["STALE_TOKEN"], **write), "the previous holder has written after the read")
+    expect("code" in cluster.call_store("Write", ["STALE_TOKEN"], **write), "LATE WRITE: the previous holder has written after the read")
     driver.start_acquire(name, wait=100).fails("WAIT_OVER")
     wait_for(lambda: driver.warnings("not reentrant", name), "a warning")
     testbed.stays_held(0, driver.acquire("other", HOUR))
