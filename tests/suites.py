@@ -32,7 +32,7 @@ RUST_TESTS = f"{E2E} --tests"
 PUBLISH = "cargo publish --locked --workspace --dry-run --allow-dirty --target-dir target/publish"
 MUTATOR, MUTATE = f"{BUILDS['debug']} --bin=leasehold-mutations", "target/debug/leasehold-mutations run"
 # The minutes of each build that only some suites outside the gate's core need, with a debug profile.
-BUILD_MINUTES = {WHEEL: 1.5, UNITS: 0.5, PREVIOUS_RELEASE: 2}
+BUILD_MINUTES = {WHEEL: 1.5, UNITS: 0.6, PREVIOUS_RELEASE: 2}
 
 
 class Gate(enum.Enum):
@@ -107,7 +107,8 @@ def cpu_bound_suites(seed):
     return [
         Suite("clippy", f"{CLIPPY} -- -D warnings", gate=CORE, binaries=""),
         Suite("generated-code", "cargo test --locked --package=leasehold-codegen --features=generator --test generated", gate=CORE, binaries=""),
-        sim("simulation", "sweep --seeds 0..16", None, per_16_seeds, gate=CORE),
+        # So few seeds cannot reach each rare fault. The sweep of more-seeds checks that.
+        sim("simulation", "sweep --few --seeds 0..16", None, per_16_seeds, gate=CORE),
         sim("more-seeds", "sweep --seeds 16..120", f"sweep {seeds(2_000)}", per_104_seeds, gate=IF_CHANGED),
         sim("slow-scenarios", "sweep --slow --seeds 0..50", f"sweep --slow {seeds(500)}", {"seeds": 50}, gate=CORE),
         sim("replay", "meta --seeds 0..3", f"meta {seeds(50)}", {"replayed_seeds": 3}, gate=CORE),
