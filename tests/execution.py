@@ -1,5 +1,6 @@
 """Installs, builds and runs the suites that tests/run.py has chosen."""
 
+import functools
 import json
 import os
 import shlex
@@ -51,7 +52,9 @@ def execute(command: str, profile: str = "debug", output: IO[bytes] | None = Non
     return child.returncode, f"{time.monotonic() - started:.0f} s, {usage.ru_utime + usage.ru_stime:.0f} CPU-s"
 
 
+@functools.cache
 def require(command: str, profile: str = "debug") -> None:
+    """Runs a command that installs or builds, unless it has run before."""
     status, times = execute(command, profile)
     if status != 0:
         sys.exit(f"tests/run.py: this has failed: {command}")
@@ -129,6 +132,8 @@ def run(job: Job) -> Result:
 
 
 def run_all(jobs: list[Job]) -> list[Result]:
+    install(jobs)
+    build(jobs)
     results = []
     for stage in STAGES:
         lanes = {group: ThreadPoolExecutor(1) for group in stage}

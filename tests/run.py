@@ -23,9 +23,10 @@ import random
 import signal
 import sys
 import textwrap
+import time
 
 import selection
-from execution import Job, build, install, run_all
+from execution import Job, Result, install, run_all
 from selection import ABOUT, ROOT, SUBJECTS
 from suites import Gate, Suite, groups
 
@@ -39,25 +40,33 @@ def describe(suite: Suite) -> str:
     return f"{suite.name:<24}{runs_in:<12}{minutes:<20}{subjects}".rstrip() + f"\n{purpose}"
 
 
-def choose_for_gate(suites: dict[str, Suite]) -> tuple[set[str], str]:
-    """Returns the names of the gate's suites, and a report of that choice."""
+def run_gate(jobs: dict[str, Job]) -> tuple[list[Result], str]:
+    """Runs the core, and then suites for what has changed. Also returns a report of that choice."""
     try:
         base = selection.base_commit(ROOT)
         subjects = selection.subjects_of(selection.changed_paths(ROOT, base))
     except selection.UnknownChange as error:
         sys.exit(f"tests/run.py: cannot tell what has changed; GATE_BASE must be a commit of this clone, or unset\n{error}")
-    added = {suite.name for suite in selection.within_budget(subjects, suites)}
-    chosen = added | {name for name, suite in suites.items() if suite.gate is Gate.CORE}
-    due = {name for subject in subjects for name in SUBJECTS[subject]["suites"]} - chosen
-    others = {name for name, suite in suites.items() if suite.command} - chosen - due
+    suites = {name: job.suite for name, job in jobs.items()}
+    core = [name for name, suite in suites.items() if suite.gate is Gate.CORE]
+    results = run_all([jobs[name] for name in core])
+
+    added = set()
+    began = time.monotonic()
+    for suite in selection.within_budget(subjects, suites, lambda: (time.monotonic() - began) / 60):
+        added.add(suite.name)
+        results += run_all([jobs[suite.name]])
+
+    due = {name for subject in subjects for name in SUBJECTS[subject]["suites"]} - added
+    others = {name for name, suite in suites.items() if suite.command} - {*core, *added, *due}
     rows = {
         f"subjects that have changed since {base[:8]}": subjects,
-        "added to the core for them": added,
+        f"added to the core for them, in {time.monotonic() - began:.0f} s": added,
         "left out of these subjects; `tests/run.py SUBJECT` runs them": due,
         "also left out; `.ci/run full` runs them": others,
     }
     lines = [f"{title}: {' '.join(sorted(names)) or 'none'}" for title, names in rows.items()]
-    return chosen, "\n".join(textwrap.fill(line, 120, subsequent_indent="    ", break_on_hyphens=False) for line in lines)
+    return results, "\n".join(textwrap.fill(line, 120, subsequent_indent="    ", break_on_hyphens=False) for line in lines)
 
 
 def choose_by_names(names: list[str], by_group: dict[str, list[Suite]], is_long: bool) -> set[str]:
@@ -97,13 +106,11 @@ def main() -> None:
     by_group = groups(options.seed)
     suites = {suite.name: suite for group in by_group.values() for suite in group}
     is_release = options.full or options.long
-    report = ""
-    if options.names or is_release:
-        chosen = choose_by_names(options.names or list(by_group), by_group, options.long)
-    elif options.list:
-        chosen = set(suites)
+    is_gate = not (options.names or is_release)
+    if is_gate:
+        chosen = {name for name, suite in suites.items() if options.list or suite.gate is Gate.CORE}
     else:
-        chosen, report = choose_for_gate(suites)
+        chosen = choose_by_names(options.names or list(by_group), by_group, options.long)
 
     if options.list:
         signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # for `| head`
@@ -116,16 +123,14 @@ def main() -> None:
         command = (suite.long or suite.command) if options.long else (suite.command or suite.long)
         return Job(suite, group, command, "release" if is_release or suite.is_release or not suite.command else "debug")
 
-    jobs = [job(suite, group) for group, members in by_group.items() for suite in members if suite.name in chosen]
-    if report:
-        print(report, flush=True)
-    install(jobs)
+    jobs = {suite.name: job(suite, group) for group, members in by_group.items() for suite in members}
+    chosen_jobs = [job for name, job in jobs.items() if name in chosen]
     if options.prepare:
+        install(chosen_jobs)
         return
     if options.long:
         print(f"to repeat this run: tests/run.py --long --seed {options.seed}", flush=True)
-    build(jobs)
-    results = run_all(jobs)
+    results, report = run_gate(jobs) if is_gate else (run_all(chosen_jobs), "")
 
     # The end of the output has all that matters, because CI may show no more.
     failed = [result for result in results if result.failure]

@@ -5,7 +5,7 @@ import pathlib
 import subprocess
 import time
 import tomllib
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Iterator
 
 from suites import BUILD_MINUTES, Gate, Suite
 
@@ -59,14 +59,19 @@ def minutes_of(suites: list[Suite]) -> float:
     return sum(ABOUT[suite.name]["minutes"] for suite in suites) + sum(BUILD_MINUTES.get(command, 0) for command in builds)
 
 
-def within_budget(subjects: list[str], suites: dict[str, Suite]) -> list[Suite]:
-    """Takes the first suite of each subject, then the second, and so on. Skips a suite that would exceed the budget."""
+def within_budget(subjects: list[str], suites: dict[str, Suite], minutes_spent: Callable[[], float]) -> Iterator[Suite]:
+    """Yields the first suite of each subject, then the second, and so on. The caller runs each before it asks for the next.
+
+    Skips a suite that would exceed the budget, at the speed that this machine has shown so far.
+    """
     ranked = []
     for subject in subjects:
         eligible = [suites[name] for name in SUBJECTS[subject]["suites"] if suites[name].gate is Gate.IF_CHANGED]
         ranked += [(rank, minutes_of([suite]), suite.name) for rank, suite in enumerate(eligible)]
     chosen: list[Suite] = []
-    for _, _, name in sorted(ranked):
-        if suites[name] not in chosen and minutes_of([*chosen, suites[name]]) <= BUDGET_MINUTES:
+    for name in dict.fromkeys(name for _, _, name in sorted(ranked)):
+        spent, expected = minutes_spent(), minutes_of(chosen)
+        slowness = max(1, spent / expected) if chosen else 1
+        if spent + slowness * (minutes_of([*chosen, suites[name]]) - expected) <= BUDGET_MINUTES:
             chosen.append(suites[name])
-    return chosen
+            yield suites[name]

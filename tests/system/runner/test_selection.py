@@ -12,8 +12,16 @@ from testkit import run
 SUITES = {suite.name: suite for group in groups(0).values() for suite in group}
 
 
+def added(subjects, slowness=1):
+    """The suites that the gate adds on a machine that takes `slowness` times their expected minutes."""
+    suites = []
+    for suite in within_budget(subjects, SUITES, lambda: slowness * minutes_of(suites)):
+        suites.append(suite)
+    return suites
+
+
 def added_for(*paths):
-    return {suite.name for suite in within_budget(subjects_of(paths), SUITES)}
+    return {suite.name for suite in added(subjects_of(paths))}
 
 
 def commit(root, name, hours_ago):
@@ -71,11 +79,12 @@ def test_a_change_of_one_library_adds_its_own_suites_and_none_of_another():
 
 
 def test_a_change_of_all_libraries_adds_the_tests_and_lints_of_each():
-    added = added_for("crates/client/src/lib.rs", *(f"clients/{language}/test" for language in ("go", "java", "node", "python")))
-    assert added >= {"go-tests", "java-tests", "node-tests", "python-tests"}
+    names = added_for("crates/client/src/lib.rs", *(f"clients/{language}/test" for language in ("go", "java", "node", "python")))
+    assert names >= {"go-tests", "java-tests", "node-tests", "python-tests"}
 
 
-def test_a_change_of_everything_fills_the_budget_but_does_not_exceed_it():
-    added = within_budget(list(SUBJECTS), SUITES)
-    assert BUDGET_MINUTES - 2 < minutes_of(added) <= BUDGET_MINUTES
-    assert {suite.gate for suite in added} == {Gate.IF_CHANGED}
+@pytest.mark.parametrize("slowness", [1, 3])
+def test_a_change_of_everything_fills_the_budget_but_does_not_exceed_it_even_on_a_slow_machine(slowness):
+    suites = added(list(SUBJECTS), slowness)
+    assert BUDGET_MINUTES - 2 < slowness * minutes_of(suites) <= BUDGET_MINUTES
+    assert {suite.gate for suite in suites} == {Gate.IF_CHANGED}
