@@ -16,6 +16,7 @@ struct Cluster {
 
 /// Starts the cluster, and returns a store's settings for it.
 pub fn start() -> ClientConfig {
+    let _entered = super::own_runtime(1).enter();
     let incoming = TcpIncoming::bind(leasehold_testkit::free_address()).expect("a free port");
     let endpoints = vec![incoming.local_addr().expect("is bound").to_string()];
     let service = WitnessServiceServer::new(Cluster::default());

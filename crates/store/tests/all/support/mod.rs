@@ -12,6 +12,7 @@ use leasehold_api::pb::store::v1::store_admin_service_client::StoreAdminServiceC
 use leasehold_api::pb::store::v1::store_service_client::StoreServiceClient;
 use leasehold_host::CONNECTION_WINDOW_BYTES;
 use leasehold_store::{Config, ServeError, Server};
+use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -59,11 +60,19 @@ pub fn adopt(cluster_id: &str) -> pb::AdoptRequest {
     }
 }
 
+/// A runtime for one server, which lasts as long as the process. On the test's single thread, a
+/// flood of requests would keep the servers of a slow machine from meeting their deadlines.
+fn own_runtime(threads: usize) -> &'static Runtime {
+    let runtime = Builder::new_multi_thread().worker_threads(threads).enable_all().build();
+    Box::leak(Box::new(runtime.expect("a runtime")))
+}
+
 pub async fn start_unbound(config: Config) -> Store {
-    let server = Server::bind(config).await.expect("starts");
+    let runtime = own_runtime(config.runtime_threads);
+    let server = runtime.spawn(Server::bind(config)).await.expect("no panic").expect("starts");
     let address = format!("http://{}", server.address());
     let (stop, stopped) = oneshot::channel::<()>();
-    let served = tokio::spawn(server.run(cluster::start(), async move {
+    let served = runtime.spawn(server.run(cluster::start(), async move {
         let _told_or_dropped = stopped.await;
     }));
     let endpoint = Endpoint::from_shared(address.clone())
