@@ -27,8 +27,6 @@ PORTABLE = (
 UNITS = "cargo test --locked --workspace --lib --bins --no-run --config=profile.dev.package.leasehold-sim.opt-level=0"
 CLIPPY = "cargo clippy --locked --workspace --all-targets"
 E2E = "cargo test --locked --workspace --test e2e"
-# The tests of the crates, and the end-to-end tests.
-RUST_TESTS = f"{E2E} --tests"
 PUBLISH = "cargo publish --locked --workspace --dry-run --allow-dirty --target-dir target/publish"
 MUTATOR, MUTATE = f"{BUILDS['debug']} --bin=leasehold-mutations", "target/debug/leasehold-mutations run"
 # The minutes of each build that only some suites outside the gate's core need, with a debug profile.
@@ -288,7 +286,8 @@ def waiting_suites(seed):
     files = "pytest tests/system/fenced_files -n 2 --dist loadscope"
     return [
         Suite("e2e", f"tests/minimal-debian {E2E}", gate=CORE, tools="debootstrap", binaries="", needs=(f"{E2E} --no-run",)),
-        Suite("privileged", f"{RUST_TESTS} -- --ignored --skip engines::postgres::", binaries=""),
+        # Two commands, because with `--tests` cargo leaves out a test that is named beside it.
+        Suite("privileged", f"cargo test --locked --workspace --tests -- --ignored --skip engines::postgres:: && {E2E} -- --ignored", binaries=""),
         Suite("busy-demo", 'tests/busy 10 "$LEASEHOLD_BINARY" demo', gate=IF_CHANGED),
         Suite("runner", "pytest tests/system/runner", gate=CORE),
         Suite("book", "pytest tests/system/book", gate=CORE, tools="mdbook"),
