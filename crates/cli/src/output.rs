@@ -8,6 +8,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 pub(crate) use leasehold_admin::rfc3339;
+use leasehold_host::flush_stderr;
 use serde::Serialize;
 
 use crate::exit::Failure;
@@ -124,8 +125,9 @@ pub(crate) fn print_line(text: &str) -> Result<(), Failure> {
     print_bytes(format!("{text}\n").as_bytes())
 }
 
-/// Prints bytes unchanged on stdout and flushes them.
+/// Prints bytes unchanged on stdout, after all earlier messages, and flushes them.
 pub(crate) fn print_bytes(bytes: &[u8]) -> Result<(), Failure> {
+    flush_stderr();
     let mut stdout = io::stdout().lock();
     let written = stdout.write_all(bytes).and_then(|()| stdout.flush());
     written.map_err(|error| Failure {

@@ -57,7 +57,7 @@ pub use port::{CannotListen, Port, PortEnded, incoming, listen};
 pub use protection::{Protection, check_access_file};
 pub use repeats::INCIDENT;
 pub use security::{PortSecurity, TlsSection};
-pub use stderr::{FlushOnDrop, say};
+pub use stderr::{FlushOnDrop, flush_stderr, say};
 pub use task::{TaskFailure, exit_on_panic, supervise};
 pub use tls::dates::{ExpiringCertificates, certificate_dates};
 pub use tls::server::TlsServer;

@@ -16,7 +16,7 @@ use rustix::event::{PollFd, PollFlags, poll};
 /// leases that expire together.
 const QUEUED_BYTES_MAX: usize = 4 << 20;
 
-/// How long a process that exits waits for its last lines to be written.
+/// How long a flush waits for the queued lines to be written.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The queue of this process. Before [`start`], lines are written directly.
@@ -28,6 +28,14 @@ pub fn say(line: &str) {
         Some(queue) => queue.push(format!("{line}\n").as_bytes()),
         // If stderr is closed, there is nowhere to report it.
         None => drop(writeln!(io::stderr().lock(), "{line}")),
+    }
+}
+
+/// Waits up to 1 s for the queued lines, so that they appear before the output that follows on
+/// stdout or from another process. While stderr stays blocked, only the first call waits.
+pub fn flush_stderr() {
+    if let Some(queue) = QUEUE.get() {
+        queue.flush_unless_blocked(FLUSH_TIMEOUT);
     }
 }
 
@@ -73,6 +81,8 @@ struct State {
     lines: Vec<u8>,
     /// The thread has taken lines that are not written yet.
     writing: bool,
+    /// A flush has timed out, and the thread has not finished a write since.
+    blocked: bool,
     /// Lines lost since the start of the process.
     lost: u64,
 }
@@ -107,7 +117,15 @@ impl Queue {
 
     fn flush(&self, timeout: Duration) {
         let unfinished = |state: &mut State| state.writing || !state.lines.is_empty();
-        self.0.changed.wait_while_for(&mut self.0.state.lock(), unfinished, timeout);
+        let mut state = self.0.state.lock();
+        state.blocked = self.0.changed.wait_while_for(&mut state, unfinished, timeout).timed_out();
+    }
+
+    fn flush_unless_blocked(&self, timeout: Duration) {
+        let blocked = self.0.state.lock().blocked;
+        if !blocked {
+            self.flush(timeout);
+        }
     }
 
     /// The loop of the writer thread.
@@ -125,6 +143,7 @@ impl Queue {
             let lost_now = output.write(&lines);
             let mut state = self.0.state.lock();
             state.writing = false;
+            state.blocked = false;
             state.lost += lost_now;
             let lost = state.lost;
             drop(state);
@@ -286,11 +305,20 @@ mod tests {
     }
 
     #[test]
-    fn flush_times_out_if_stderr_blocks() {
-        let (queue, written, _answer) = scripted_queue();
+    fn a_blocked_stderr_delays_only_one_flush_until_it_accepts_lines_again() {
+        let (queue, written, answer) = scripted_queue();
         queue.push(b"first\n");
         written.recv().expect("the thread writes");
-        queue.flush(Duration::from_millis(1));
+        queue.flush_unless_blocked(Duration::from_millis(1));
+        queue.flush_unless_blocked(Duration::MAX);
         assert!(queue.0.state.lock().writing);
+
+        queue.push(b"second\n");
+        answer.send(Ok(6)).expect("the thread waits for it");
+        written.recv().expect("the thread goes on");
+        assert!(!queue.0.state.lock().blocked);
+        answer.send(Ok(7)).expect("the thread waits for it");
+        queue.flush_unless_blocked(TIMEOUT);
+        assert!(!queue.0.state.lock().writing);
     }
 }

@@ -157,6 +157,7 @@ pub(crate) async fn run(common: &Common, args: &DevArgs) -> Result<Exit, Failure
     let work = async {
         if let Some((program, arguments)) = args.command.split_first() {
             say_if_interactive(&addresses.greeting(program));
+            leasehold_host::flush_stderr();
             return run_command(program, arguments, &addresses, &mut signals).await;
         }
         common.output.show(&addresses)?;
