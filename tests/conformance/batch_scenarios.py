@@ -77,6 +77,7 @@ def concurrent_writes_under_a_lease_share_round_trips_and_are_applied_at_most_on
     relay.hold()
     for key, request in requests.items():
         error, times = request.wait().get("error"), len(cluster.value("job", key) or "")
+        expect(times <= 1, f"COUNTED TWICE: the append to {key!r} was applied {times} times")
         allowed = {None: [1], "UNAVAILABLE": [0, 1]}.get(error, [])
         expect(times in allowed, f"the append to {key!r} was applied {times} times, and has returned {request.answer}")
     lease.increments_to(2)

@@ -27,9 +27,9 @@ def a_stale_token_loses_the_lease_but_the_claim_stays_until_the_release(testbed)
     # The store does not have the leases revoked, because the next token is also below this floor.
     cluster.restart_store(testbed.stack, LEASEHOLD__FLOOR=str(released.token + 2**45))
     # The store refuses a read of one lease, and a write of the other.
-    released.send("increment").fails("LOST")
-    expiring.send("store", call="put", keys=["counter"], size=1).fails("LOST")
-    for lease in released, expiring:
+    for lease, request in (released, released.send("increment")), (expiring, expiring.send("store", call="put", keys=["counter"], size=1)):
+        expect("error" in request.wait(), f"LATE WRITE: {request.fields} succeeds with a stale token")
+        request.fails("LOST")
         expect(lease.check() is None, "STILL VALID: `check` succeeds after the store has refused the token")
         lease.wait_for_loss()
         expect(cluster.counter(lease.resource) == 1, "LATE WRITE: a stale token has changed the counter")
