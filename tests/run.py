@@ -40,8 +40,9 @@ def describe(suite: Suite) -> str:
     return f"{suite.name:<24}{runs_in:<12}{minutes:<20}{subjects}".rstrip() + f"\n{purpose}"
 
 
-def run_gate(jobs: dict[str, Job]) -> tuple[list[Result], str]:
+def run_gate(jobs: dict[str, Job], seconds_before: int) -> tuple[list[Result], str]:
     """Runs the core, and then suites for what has changed. Also returns a report of that choice."""
+    gate_began = time.monotonic() - seconds_before
     try:
         base = selection.base_commit(ROOT)
         subjects = selection.subjects_of(selection.changed_paths(ROOT, base))
@@ -53,7 +54,9 @@ def run_gate(jobs: dict[str, Job]) -> tuple[list[Result], str]:
 
     added = set()
     began = time.monotonic()
-    for suite in selection.within_budget(subjects, suites, lambda: (time.monotonic() - began) / 60):
+    core_minutes = (began - gate_began) / 60
+    budget = selection.budget_after(core_minutes)
+    for suite in selection.within_budget(budget, subjects, suites, lambda: (time.monotonic() - began) / 60):
         added.add(suite.name)
         results += run_all([jobs[suite.name]])
 
@@ -65,7 +68,8 @@ def run_gate(jobs: dict[str, Job]) -> tuple[list[Result], str]:
         "left out of these subjects; `tests/run.py SUBJECT` runs them": due,
         "also left out; `.ci/run full` runs them": others,
     }
-    lines = [f"{title}: {' '.join(sorted(names)) or 'none'}" for title, names in rows.items()]
+    lines = [f"the core has taken {core_minutes:.1f} minutes, which leaves {budget:.1f} for what has changed"]
+    lines += [f"{title}: {' '.join(sorted(names)) or 'none'}" for title, names in rows.items()]
     return results, "\n".join(textwrap.fill(line, 120, subsequent_indent="    ", break_on_hyphens=False) for line in lines)
 
 
@@ -92,6 +96,7 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("names", nargs="*", metavar="NAME", help="subjects, suites or groups; by default all suites of the profile")
     parser.add_argument("--list", action="store_true", help="run no suite; describe the chosen suites, by default all")
     parser.add_argument("--prepare", action="store_true", help="run no suite; only install the tools")
+    parser.add_argument("--seconds-before", type=int, default=0, metavar="N", help="the time that the gate's earlier steps have taken")
     profiles = parser.add_mutually_exclusive_group()
     profiles.add_argument("--full", action="store_true", help="run the full profile")
     profiles.add_argument("--long", action="store_true", help="run the long profile")
@@ -130,7 +135,7 @@ def main() -> None:
         return
     if options.long:
         print(f"to repeat this run: tests/run.py --long --seed {options.seed}", flush=True)
-    results, report = run_gate(jobs) if is_gate else (run_all(chosen_jobs), "")
+    results, report = run_gate(jobs, options.seconds_before) if is_gate else (run_all(chosen_jobs), "")
 
     # The end of the output has all that matters, because CI may show no more.
     failed = [result for result in results if result.failure]

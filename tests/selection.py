@@ -12,7 +12,7 @@ from suites import BUILD_MINUTES, Gate, Suite
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 _TABLES = tomllib.loads((ROOT / "tests" / "subjects.toml").read_text())
 SUBJECTS, ABOUT = _TABLES["subjects"], _TABLES["suites"]
-BUDGET_MINUTES = 10
+BUDGET_MINUTES, GATE_MINUTES = 10, 35
 RECENT_SECONDS = 4 * 3600
 
 
@@ -59,7 +59,12 @@ def minutes_of(suites: list[Suite]) -> float:
     return sum(ABOUT[suite.name]["minutes"] for suite in suites) + sum(BUILD_MINUTES.get(command, 0) for command in builds)
 
 
-def within_budget(subjects: list[str], suites: dict[str, Suite], minutes_spent: Callable[[], float]) -> Iterator[Suite]:
+def budget_after(core_minutes: float) -> float:
+    """The minutes for added suites. A slow core shortens them, so that the whole gate keeps its limit."""
+    return max(0, min(BUDGET_MINUTES, GATE_MINUTES - core_minutes))
+
+
+def within_budget(budget: float, subjects: list[str], suites: dict[str, Suite], minutes_spent: Callable[[], float]) -> Iterator[Suite]:
     """Yields the first suite of each subject, then the second, and so on. The caller runs each before it asks for the next.
 
     Skips a suite that would exceed the budget, at the speed that this machine has shown so far.
@@ -72,6 +77,6 @@ def within_budget(subjects: list[str], suites: dict[str, Suite], minutes_spent: 
     for name in dict.fromkeys(name for _, _, name in sorted(ranked)):
         spent, expected = minutes_spent(), minutes_of(chosen)
         slowness = max(1, spent / expected) if chosen else 1
-        if spent + slowness * (minutes_of([*chosen, suites[name]]) - expected) <= BUDGET_MINUTES:
+        if spent + slowness * (minutes_of([*chosen, suites[name]]) - expected) <= budget:
             chosen.append(suites[name])
             yield suites[name]

@@ -5,17 +5,17 @@ import time
 
 import pytest
 
-from selection import BUDGET_MINUTES, SUBJECTS, UnknownChange, base_commit, changed_paths, minutes_of, subjects_of, within_budget
+from selection import BUDGET_MINUTES, SUBJECTS, UnknownChange, base_commit, budget_after, changed_paths, minutes_of, subjects_of, within_budget
 from suites import Gate, groups
 from testkit import run
 
 SUITES = {suite.name: suite for group in groups(0).values() for suite in group}
 
 
-def added(subjects, slowness=1):
+def added(subjects, slowness=1, core_minutes=25):
     """The suites that the gate adds on a machine that takes `slowness` times their expected minutes."""
     suites = []
-    for suite in within_budget(subjects, SUITES, lambda: slowness * minutes_of(suites)):
+    for suite in within_budget(budget_after(core_minutes), subjects, SUITES, lambda: slowness * minutes_of(suites)):
         suites.append(suite)
     return suites
 
@@ -88,3 +88,8 @@ def test_a_change_of_everything_fills_the_budget_but_does_not_exceed_it_even_on_
     suites = added(list(SUBJECTS), slowness)
     assert BUDGET_MINUTES - 2 < slowness * minutes_of(suites) <= BUDGET_MINUTES
     assert {suite.gate for suite in suites} == {Gate.IF_CHANGED}
+
+
+@pytest.mark.parametrize(("core_minutes", "least", "most"), [(10, 8, 10), (31, 2, 4), (40, 0, 0)])
+def test_a_slow_core_leaves_only_the_rest_of_35_minutes_for_what_has_changed(core_minutes, least, most):
+    assert least <= minutes_of(added(list(SUBJECTS), core_minutes=core_minutes)) <= most
