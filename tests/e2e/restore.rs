@@ -171,8 +171,8 @@ async fn a_shortened_grace_period_survives_restarts_and_a_waiting_client_gets_it
         }
     };
     assert_eq!(shorten(&cluster, "1h"), json!({"remaining_ms": 3_600_000, "changed": true}));
-    let log = cluster.log(NODE) + &cluster.log(nodes[1]) + &cluster.log(nodes[2]);
-    assert!(log.contains("shortens the grace period"), "{log}");
+    let logs = || nodes.map(|node| cluster.log(node)).concat();
+    wait_for("the audit line", || logs().find("shortens the grace period"));
 
     for node in nodes {
         cluster.kill(node);

@@ -9,7 +9,7 @@ use super::{json, run, run_ok, wait_until_unreachable};
 use crate::harness::timing::{
     eventually, stable_cluster, status, wait_for_rejoin, wait_for_status,
 };
-use crate::harness::{Cluster, Options, launch, lines, text};
+use crate::harness::{Cluster, Options, launch, lines, text, wait_for};
 
 async fn history(cluster: &Cluster, name: &str) -> Value {
     json(&run_ok(cluster, &format!("--output json history {name} --limit 1000")).await)
@@ -166,7 +166,7 @@ async fn the_history_survives_a_shutdown_and_reports_a_gap_after_a_crash() {
     cluster.start_node(0);
     hold_and_release(&cluster, "job", "next").await;
     assert_eq!(states(&history(&cluster, "job").await), ["next released"]);
-    assert!(cluster.log(0).contains("the saved history cannot be read"));
+    wait_for("the warning", || cluster.log(0).find("the saved history cannot be read"));
 }
 
 #[tokio::test]

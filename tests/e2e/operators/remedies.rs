@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::doctor::sign;
 use super::{json, run, run_ok};
 use crate::harness::timing::{eventually, stable_cluster, wait_for_rejoin, wait_for_status};
-use crate::harness::{Cluster, Options, free_ports, text};
+use crate::harness::{Cluster, Options, free_ports, text, wait_for};
 use crate::security::SecurityFiles;
 
 /// The exit code and the findings of `status`.
@@ -90,8 +90,10 @@ async fn suggested_fixes_repair_a_member_even_if_it_advertises_an_unreachable_ad
     remedy(&cluster, 69, "MEMBER_MISSING").await;
     cluster.start_node(0);
     remedy(&cluster, 1, "DISK_LOST").await;
-    let log = cluster.log(2);
-    shell(&cluster, log.split('`').find(|it| it.contains("cluster replace")).unwrap()).await;
+    let command = wait_for("the advice in the log", || {
+        cluster.log(2).split('`').find(|it| it.contains("cluster replace")).map(str::to_owned)
+    });
+    shell(&cluster, &command).await;
     wait_until_resolved(&cluster, "DISK_LOST").await;
 }
 

@@ -159,8 +159,7 @@ async fn unauthenticated_clients_are_refused_in_the_handshake() {
         assert!(error.to_string().contains(hint), "{error}");
     }
     // The peer port has its own CA.
-    let log = cluster.log(0);
-    let (_, peer) = log.split_once("peer=").unwrap();
+    let peer = wait_for("its address", || Some(cluster.log(0).split_once("peer=")?.1.to_owned()));
     let files = TlsFiles {
         certificate: Some(certs.join("ann.pem")),
         key: Some(certs.join("ann.key")),
