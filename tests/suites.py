@@ -189,9 +189,9 @@ def timed_suites(seed):
         return Suite(f"safety-{name}", command, None, minimums, gate, tools=f"{tools} openssl", needs=(build,), handles_stalls=True)
 
     def conformance(name, driver, build, tools="", options=""):
-        minimums = {"scenarios": 78 if "--without-shards" in options else 93, "input_rows": 100, "leases": 11_000, "rival_attempts": 200}
+        minimums = {"scenarios": 77 if "--without-shards" in options else 92, "input_rows": 100, "leases": 1_000, "rival_attempts": 200}
         minimums |= {"sequences": 3, "faults": 20, "losses": 15, "refusals": 10}
-        command = f"tests/conformance/run.py {options} JSON -- {driver}"
+        command = f"tests/conformance/run.py --without-load {options} JSON -- {driver}"
         return Suite(f"conformance-{name}", command, None, minimums, gate=IF_CHANGED, tools=f"{tools} openssl", needs=(build,), handles_stalls=True)
 
     # `grep` fails unless both filters match a test.
@@ -209,9 +209,9 @@ def timed_suites(seed):
         safety("python", f"{drivers}/blocking.py", WHEEL, gate=IF_CHANGED),
         Suite(
             "server-scenarios",
-            "tests/conformance/run.py --scenarios JSON -- target/debug/examples/conformance-driver",
+            "tests/conformance/run.py --scenarios --without-load JSON -- target/debug/examples/conformance-driver",
             None,
-            {"scenarios": 93},
+            {"scenarios": 92},
             gate=IF_CHANGED,
             tools="openssl",
             needs=(RUST_DRIVER,),
@@ -232,6 +232,13 @@ def timed_suites(seed):
         conformance("asyncio", f"{drivers}/asynchronous.py", WHEEL),
         conformance("java", java, JARS, "java", "--without-shards"),
         conformance("node", node, NPM_PACKAGE, "node", "--without-shards"),
+        Suite(
+            "many-leases",
+            " && ".join(f"tests/conformance/run.py --only 25 -- {driver}" for driver in six_drivers),
+            tools="go java node",
+            needs=(RUST_DRIVER, GO_DRIVER, WHEEL, JARS, NPM_PACKAGE),
+            is_release=True,
+        ),
         Suite(
             "generated-sequences",
             None,

@@ -142,11 +142,14 @@ def parse_options():
     parser.add_argument("--seeds", type=seeds, default=[], metavar="N,A..B", help="run only the generated sequences with these seeds")
     parser.add_argument("--rows", default="", metavar="REGEX", help="in scenario 87, run only the rows of inputs.py with such a name")
     parser.add_argument("--without-shards", dest="has_shards", action="store_false", help="for a library that has no shards")
+    parser.add_argument("--without-load", action="store_true", help="leave out scenario 25, which a slow or busy machine can fail")
     parser.add_argument("--jobs", type=int, default=JOBS, metavar="N", help=f"run this many scenarios at a time; by default {JOBS}")
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the figures to this file")
     options = parser.parse_args()
     if not (options.only or options.seeds):
         options.only, options.seeds = SCENARIOS, SEEDS
+    if options.without_load:
+        options.only = [scenario for scenario in options.only if not scenario.runs_alone]
     for program in (options.leasehold, options.driver[0]):
         if not shutil.which(program):
             parser.error(f"{program} is no program; build it first, as tests/conformance/README.md shows")
