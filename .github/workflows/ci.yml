@@ -10,7 +10,7 @@ permissions:
   contents: read
 
 jobs:
-  # Takes 25 to 35 minutes on two cores. The limit leaves room for a slow runner.
+  # Takes 22 to 35 minutes on two cores. The limit leaves room for a slow runner.
   gate:
     uses: ./.github/workflows/part.yml
     with: { part: gate, minutes: 60 }

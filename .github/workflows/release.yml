@@ -23,7 +23,7 @@ jobs:
   full:
     if: github.event_name != 'release'
     uses: ./.github/workflows/part.yml
-    with: { part: full, minutes: 180 }
+    with: { part: full, minutes: 240 }
 
   build:
     if: github.event_name != 'release'

@@ -24,7 +24,7 @@ jobs:
 
   full:
     uses: ./.github/workflows/part.yml
-    with: { part: full, minutes: 180 }
+    with: { part: full, minutes: 240 }
 
   long:
     strategy:
