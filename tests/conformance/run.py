@@ -150,6 +150,8 @@ def parse_options():
         options.only, options.seeds = SCENARIOS, SEEDS
     if options.without_load:
         options.only = [scenario for scenario in options.only if not scenario.runs_alone]
+        if not (options.only or options.seeds):
+            parser.error("--without-load leaves none of the chosen scenarios; remove it")
     for program in (options.leasehold, options.driver[0]):
         if not shutil.which(program):
             parser.error(f"{program} is no program; build it first, as tests/conformance/README.md shows")
