@@ -6,6 +6,7 @@ mod install_sql;
 mod keys;
 mod prune;
 mod psql;
+mod session;
 mod usage;
 
 use std::path::PathBuf;
