@@ -1,4 +1,4 @@
--- The fence for data in PostgreSQL 15 or later: refuses writes from clients whose lease has passed to another client.
+-- The fence for data in PostgreSQL 15 or later. It rejects writes from clients whose lease has passed to another client.
 --
 --   begin;
 --   select leasehold.fence('account/7', 1885152343082013);   -- the resource and the token of the lease
@@ -6,9 +6,8 @@
 --   commit;
 --
 -- `fence` raises an error if the token is stale, which aborts the transaction. Call it first, because data read before it may be
--- out of date. The libraries call it for you. Grant an application access to this function only:
+-- out of date. The libraries call it for you. An application needs one privilege:
 --
---   grant usage on schema leasehold to app;
 --   grant execute on function leasehold.fence to app;
 --
 -- The mark stays locked until the transaction ends. So the fence ends the session of a holder that pauses for the ttl of its
@@ -23,23 +22,31 @@
 --   grant select, insert, update, delete on all tables in schema leasehold to store;
 --   grant select, update on all sequences in schema leasehold to store;
 --
--- `leasehold data install-sql URL` runs this file. It is idempotent and keeps existing data. It implements the same rule as
--- crates/fence/src/mark.rs.
+-- `leasehold data install-sql` prints this script. It is idempotent and keeps existing data. It is one statement, so it is atomic,
+-- and can be a step of a schema migration. It implements the same rule as crates/fence/src/mark.rs.
 --
--- The role that installs the file owns the schema, and can change its functions. So a superuser must not call the functions of
--- another role's installation. With psql, use --no-psqlrc, because ON_ERROR_ROLLBACK would continue after a failed check.
+-- The role that runs the script owns the schema, and can change its functions. So a superuser must not call the functions of
+-- another role's installation.
+do $install$
+declare
+  callers_search_path pg_catalog.text := pg_catalog.current_setting('search_path');
+  callers_min_messages pg_catalog.text := pg_catalog.current_setting('client_min_messages');
+  callers_lock_timeout pg_catalog.text := pg_catalog.current_setting('lock_timeout');
+  is_new boolean;
+  is_complete boolean;
+  is_up_to_date boolean; -- Whether the schema is newer than that of 0.2.0.
+begin
 
--- The database owner controls the defaults of these settings. Its search path could make its functions run with our privileges.
-begin isolation level read committed;
+-- The database owner controls the default search path, which could make its functions run with our privileges.
 set local search_path = pg_catalog, pg_temp;
-set local standard_conforming_strings = on;
 set local client_min_messages = warning;
+perform pg_advisory_xact_lock(7300, 0); -- Several instances of a service may migrate at once.
 set local lock_timeout = '2s';
 
 create schema if not exists leasehold;
 
 -- Refuses objects of another role, because its triggers, defaults and functions would run with the privileges of the installer.
-do $$ declare
+declare
   foreign_object record;
 begin
   -- Otherwise the check below would trust a role that the owner of the database has chosen.
@@ -81,8 +88,8 @@ begin
       foreign_object.name, foreign_object.rolname, current_user
       using errcode = 'insufficient_privilege', hint = 'If that role has installed the fence, log in as that role. Otherwise drop the object.';
   end if;
-end $$;
+end;
 
-select set_config('leasehold.is_new', (to_regclass('leasehold.mark') is null)::text, true);
-select set_config('leasehold.is_complete', bool_and(to_regclass('leasehold.' || name) is not null)::text, true)
-  from unnest('{mark, value, floor, prefix_floor}'::text[]) as name;
+is_new := to_regclass('leasehold.mark') is null;
+is_complete := bool_and(to_regclass('leasehold.' || name) is not null) from unnest('{mark, value, floor, prefix_floor}'::text[]) as name;
+is_up_to_date := to_regproc('leasehold.abort_transaction') is not null;

@@ -1,37 +1,55 @@
--- The first fence of a transaction inserts a row here, only to have a trigger run at the commit. So does a prune, without a time.
--- The trigger deletes the row.
+-- The first fence of a transaction inserts a row here, only to have a trigger run at the commit. So does a prune, without a time,
+-- and the probe of `is_committing`, with an infinite time. The trigger deletes the row.
 create unlogged table if not exists leasehold.commit_check (fenced_at timestamptz) with (vacuum_truncate = off);
+
+-- `set constraints all immediate` runs the trigger before the commit. Only then does the trigger of a new row run at once.
+create or replace function leasehold.is_committing() returns boolean
+language plpgsql set search_path = pg_catalog, pg_temp as $$
+declare
+  probe tid;
+begin
+  insert into leasehold.commit_check values ('infinity') returning ctid into probe;
+  return exists (select from leasehold.commit_check where ctid = probe);
+end $$;
+
+-- Whether this transaction has changed the application's tables. A read takes one of three kinds of lock.
+create or replace function leasehold.has_written() returns boolean
+language plpgsql set search_path = pg_catalog, pg_temp as $$
+begin
+  if current_setting('leasehold.changed', true) = pg_current_xact_id()::text then
+    return true;
+  end if;
+  return exists (
+    select from pg_locks
+     where pid = pg_backend_pid() and locktype = 'relation' and mode not in ('AccessShareLock', 'RowShareLock', 'SIReadLock')
+       and not exists (select from pg_class as c where c.oid = relation
+                          and (relnamespace = 'leasehold'::regnamespace or relkind in ('S', 'i', 'I', 't') or relpersistence = 't')));
+end $$;
 
 -- Refuses a commit for which the fence cannot vouch, and runs the prune of `prune_at_commit`. Sequential scans are off, because
 -- their predicate locks would make serializable transactions abort each other.
 create or replace function leasehold.check_commit() returns trigger
 language plpgsql security definer set search_path = pg_catalog, pg_temp set enable_seqscan = off as $$
-declare
-  is_reader boolean;
-  has_written boolean;
 begin
   delete from leasehold.commit_check where ctid = new.ctid;
-  if new.fenced_at is null then
+  if current_setting('leasehold.fenced', true) = pg_current_xact_id()::text and new.fenced_at is not null
+     and (new.fenced_at <> statement_timestamp() or current_setting('leasehold.changed', true) = pg_current_xact_id()::text) then
+    return null; -- The usual case: a writer whose transaction has outlived the statement of its fence, or has written.
+  elsif new.fenced_at = 'infinity' then
+    return null;
+  elsif not leasehold.is_committing() then
+    set constraints leasehold.check_commit deferred;
+    insert into leasehold.commit_check values (new.fenced_at);
+  elsif new.fenced_at is null then
     perform leasehold.finish_prune();
-  -- After `set constraints all immediate`, this trigger runs within `fence`, before the setting has a value. That command has an
-  -- effect only in a transaction block.
-  elsif new.fenced_at = statement_timestamp() and current_setting('leasehold.fenced', true) <> ''
-     or current_setting('leasehold.fenced', true) = 'shared' then
-    is_reader := current_setting('leasehold.fenced') = 'shared';
-    has_written := current_setting('leasehold.changed', true) is not distinct from pg_current_xact_id()::text;
-    if not has_written then
-      has_written := exists (
-        select from pg_locks where pid = pg_backend_pid() and locktype = 'relation' and mode not in ('AccessShareLock', 'RowShareLock')
-           and not exists (select from pg_class as c where c.oid = relation
-                              and (relnamespace = 'leasehold'::regnamespace or relkind in ('S', 'i', 't') or relpersistence = 't')));
-    end if;
-    if is_reader and has_written then
+  elsif leasehold.has_written() then
+    if current_setting('leasehold.fenced') = 'shared' then
       raise exception 'this transaction has written, but has fenced only shared leases, whose holders do not exclude each other'
         using errcode = 'LH006', hint = 'Write under an exclusive lease or a slot.';
-    elsif not has_written and new.fenced_at = statement_timestamp() then
-      raise exception 'the fence would protect nothing, because its transaction ends with the same statement, as under autocommit'
-        using errcode = 'LH005', hint = 'Send begin, the fence, the reads and writes, and commit, all on one connection.';
     end if;
+  elsif new.fenced_at = statement_timestamp() then
+    raise exception 'the fence would protect nothing, because its transaction ends with the same statement, as under autocommit'
+      using errcode = 'LH005', hint = 'Send begin, the fence, the reads and writes, and commit, all on one connection.';
   end if;
   return null;
 end $$;

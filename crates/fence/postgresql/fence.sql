@@ -1,49 +1,24 @@
--- Waits for the transaction that has fenced this resource. Ends it if its token is older, and if `patience` has passed since this
--- call began, or since that transaction last began or ended a statement.
--- The idle timeout alone is not enough, because it does not run during a statement, a COPY or a
--- large result, nor between the two round trips in which some drivers send one statement.
-create or replace function leasehold.wait_for_holder(resource text, token bigint, patience interval) returns void
+-- Rejects invalid arguments of `fence`, a read-only transaction, and a token that is more than a day ahead of the clock. Such a
+-- token would lock out all holders until then. Tokens grow by 2^20 a second.
+--
+-- A cluster can be ahead of the clock. The floors then show that, or `prune_horizon`, which is a token that was accepted before.
+create or replace function leasehold.check_unusual_call(resource text, token bigint, sequence bigint) returns void
 language plpgsql set search_path = pg_catalog, pg_temp as $$
-declare
-  key bigint := hashtextextended(resource, 7300);
-  began timestamptz := clock_timestamp();
-  own_timeout text := current_setting('lock_timeout');
-  deadline timestamptz := began + nullif(own_timeout::interval, '0');
-  holder integer;
 begin
-  loop
-    -- `fence` locks `token # key`. With this key, the holder's other locks give random numbers, which are far from any token.
-    select pid into holder
-      from (select pid, mode, (classid::bigint << 32 | objid::bigint) # key as number from pg_locks
-             where locktype = 'advisory' and objsubid = 1 and granted
-               and database = (select oid from pg_database where datname = current_database())) as locks
-     group by pid having bool_or(number = 0)
-        and max(number) filter (where mode = 'ShareLock' and number > 0 and number::numeric - token < 2 ^ 48) < token;
-    -- That time is null unless the owner of this function has the role pg_read_all_stats.
-    perform pg_stat_clear_snapshot();
-    if least(began, (select state_change from pg_stat_get_activity(holder) where pid = holder)) + patience > clock_timestamp() then
-      holder := null;
-    end if;
-    begin
-      if pg_terminate_backend(holder) then
-        raise log 'leasehold.fence has ended process %, an old holder of %', holder, resource;
-      end if;
-    exception when insufficient_privilege then
-      raise exception 'process %, an old holder of %, has kept its transaction open for %, and role % may not end it',
-        holder, resource, patience, current_user using errcode = 'lock_not_available',
-        hint = format('Run select pg_terminate_backend(%s). To let the fence do that, grant pg_signal_backend to %I.', holder, current_user);
-    end;
-    begin
-      perform set_config('lock_timeout', greatest(ceil(1000 * extract(epoch from least(patience / 4, '1s', deadline - clock_timestamp()))), 1)::text, true);
-      perform pg_advisory_xact_lock(key);
-      perform set_config('lock_timeout', own_timeout, true);
-      return;
-    exception when lock_not_available then
-      if clock_timestamp() >= deadline then
-        raise;
-      end if;
-    end;
-  end loop;
+  if (octet_length(resource) between 1 and 256 and token > 0 and sequence >= 0) is not true then
+    raise exception using errcode = 'invalid_parameter_value', message = case
+      when (token > 0) is not true then format('token: got %s, expected the token of a lease', coalesce(token::text, 'null'))
+      when (sequence >= 0) is not true then format('sequence: got %s, expected 0 or more', coalesce(sequence::text, 'null'))
+      else 'resource: expected a name of 1 to 256 bytes' end;
+  elsif current_setting('transaction_read_only') = 'on' then
+    raise exception 'cannot fence %, because the fence must record its token, and %', resource,
+      case when pg_is_in_recovery() then 'this server is a read-only standby' else 'this transaction is read-only' end
+      using errcode = 'LH007', hint = 'Use a read-write transaction on the primary, even if you only read.';
+  elsif token - 86400 * 2 ^ 20 > greatest(pg_sequence_last_value('leasehold.floor'), pg_sequence_last_value('leasehold.highest_prefix_floor'),
+                                          pg_sequence_last_value('leasehold.prune_horizon'), 0) then
+    raise exception 'token % of % is more than a day ahead of the clock of this database, so it is probably mistyped', token, resource
+      using errcode = 'LH008', hint = 'If your cluster really issues such tokens, call leasehold.raise_floor with the token of a new lease.';
+  end if;
 end $$;
 
 -- Raises the high-water mark of a resource, and so fences all changes in this transaction.
@@ -51,8 +26,10 @@ end $$;
 -- A write that may be retried needs a sequence number: 1 for the first write under a token, then 2 and so on. If a write with the
 -- same token and sequence was committed before, the result is false, and the transaction must change nothing, whatever its other
 -- fences return. Errors: LH001 (old token), LH002 (old sequence), LH003 (token below the floor), LH004 (a repeated write has
--- changed a protected table), LH005 (autocommit). Above read committed, also 40001 if the mark has changed or was pruned after
--- the snapshot: retry.
+-- changed a protected table), LH005 (autocommit), LH007 (read-only transaction), LH008 (token from the future), and those of
+-- `wait_for_holder`. Above read committed, also 40001 if the mark has changed or was pruned after the snapshot: retry.
+--
+-- The messages of LH001 and LH003 end with a tag for the libraries, because every driver passes a message on.
 --
 -- Each call takes two advisory locks. So `max_locks_per_transaction` limits a transaction to a few thousand resources.
 --
@@ -70,11 +47,9 @@ declare
   last_prune xid8;
   ignored text; -- `perform` would run a whole query.
 begin
-  if (octet_length(resource) between 1 and 256 and token > 0 and sequence >= 0) is not true then
-    raise exception using errcode = 'invalid_parameter_value', message = case
-      when (token > 0) is not true then format('token: got %s, expected the token of a lease', coalesce(token::text, 'null'))
-      when (sequence >= 0) is not true then format('sequence: got %s, expected 0 or more', coalesce(sequence::text, 'null'))
-      else 'resource: expected a name of 1 to 256 bytes' end;
+  if (octet_length(resource) between 1 and 256 and sequence >= 0 and current_setting('transaction_read_only') = 'off'
+      and token between 1 and date_part('epoch', statement_timestamp()) * 2 ^ 20 + 86400 * 2 ^ 20) is not true then
+    perform leasehold.check_unusual_call(resource, token, sequence);
   end if;
   -- Otherwise a failover could lose the mark after the commit was acknowledged.
   if current_setting('synchronous_commit') in ('off', 'local') then
@@ -103,8 +78,8 @@ begin
     select greatest(max(p.floor), pg_sequence_last_value('leasehold.floor')) into floor from leasehold.prefix_floor as p
      where p.floor > fence.token and starts_with(fence.resource, p.prefix);
     if token < floor then
-      raise exception 'token % of % is below the floor %, which a restore, a prune or a truncate has set', token, resource, floor
-        using errcode = 'LH003', hint = 'Acquire a new lease.';
+      raise exception 'fencing token % of % is below the floor %, which a restore, a prune or a truncate has set [leasehold LH003 token=% limit=%]',
+        token, resource, floor, token, floor using errcode = 'LH003', hint = 'Acquire a new lease.';
     end if;
     last_prune := pg_sequence_last_value('leasehold.last_prune')::text;
     if current_setting('transaction_isolation') in ('repeatable read', 'serializable')
@@ -135,8 +110,8 @@ begin
 
   select m.token, m.sequence into strict mark_token, mark_sequence from leasehold.mark as m where m.resource = fence.resource;
   if token < mark_token then
-    raise exception 'token % of % is old: %, a later one, has written since', token, resource, mark_token
-      using errcode = 'LH001', hint = 'The lease was lost. Roll back, and acquire a new one.';
+    raise exception 'stale fencing token % of % (highest seen: %) [leasehold LH001 token=% limit=%]',
+      token, resource, mark_token, token, mark_token using errcode = 'LH001', hint = 'The lease was lost. Roll back, and acquire a new one.';
   elsif sequence < mark_sequence then
     raise exception 'write % under token % of % is old: write % was committed since', sequence, token, resource, mark_sequence
       using errcode = 'LH002', hint = 'Roll back. Number the writes under a token in their order.';
@@ -146,32 +121,4 @@ begin
   end if;
   ignored := set_config('leasehold.repeated', pg_current_xact_id()::text, true);
   return false;
-end $$;
-
--- What the libraries call. `leases` is JSON: [{"resource": "account/7", "token": 33, "ttl_ms": 30000, "is_shared": false}].
--- A library adds "has_begun": true if its driver proves that the connection is in a transaction block.
--- Returns null, or the prefixes for `prune_at_commit` as a JSON array, the shortest first.
---
--- Every role may call this function, because it runs with the privileges of its caller, who needs those for `fence`.
-create or replace function leasehold.fence_leases(leases text) returns text
-language plpgsql as $$
-declare
-  list jsonb := leases;
-  lease jsonb;
-  fenced text;
-  ignored text;
-begin
-  for at in 0 .. jsonb_array_length(list) - 1 loop
-    lease := list -> at;
-    -- A shared lease permits no change, so it leaves `leasehold.fenced` as another lease has set it.
-    fenced := case when set_config('leasehold.ttl', (lease ->> 'ttl_ms') || 'ms', true) is not null and lease -> 'is_shared' = 'true'
-                   then coalesce(nullif(current_setting('leasehold.fenced', true), ''), 'shared') end;
-    -- This makes `fence` skip the check of the commit, which takes a tenth of a short transaction.
-    ignored := case when fenced is null and lease -> 'has_begun' = 'true'
-                    then set_config('leasehold.fenced', pg_current_xact_id()::text, true) end;
-    if leasehold.fence(lease ->> 'resource', (lease ->> 'token')::bigint, 0::bigint) and fenced is not null then
-      perform set_config('leasehold.fenced', fenced, true);
-    end if;
-  end loop;
-  return nullif(current_setting('leasehold.prune_prefixes', true), '');
 end $$;

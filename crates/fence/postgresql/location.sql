@@ -51,7 +51,7 @@ declare
   -- SQL cannot read the position of a commit, so this one can include later commits of other sessions.
   target constant pg_lsn := pg_current_wal_flush_lsn();
   -- The setting is `FIRST n (...)`, `ANY n (...)`, `n (...)`, or a list of which one standby must respond.
-  needed constant integer := coalesce(substring(current_setting('synchronous_standby_names') from '([0-9]+)[[:space:]]*[(]')::integer, 1);
+  needed constant integer := coalesce(substring(current_setting('synchronous_standby_names') from '([0-9]+)[^!-~]*[(]')::integer, 1);
   flushed pg_lsn;
   previous pg_lsn;
   deadline timestamptz;

@@ -1,13 +1,13 @@
 revoke all on all functions in schema leasehold from public;
 
 -- Default privileges of the database may have given the new tables to an application, which could then delete its marks.
-do $$ declare
+declare
   grantee text;
 begin
   for grantee in
     select distinct case when a.grantee = 0 then 'public' else a.grantee::regrole::text end
       from pg_default_acl, aclexplode(defaclacl) as a
-     where current_setting('leasehold.is_new')::boolean and defaclrole::regrole::text = quote_ident(current_user) and a.grantee <> defaclrole
+     where is_new and defaclrole::regrole::text = quote_ident(current_user) and a.grantee <> defaclrole
   loop
     execute format('revoke all on all tables in schema leasehold from %1$s; revoke all on all sequences in schema leasehold from %1$s; '
                    'revoke all on all functions in schema leasehold from %1$s', grantee);
@@ -23,11 +23,18 @@ begin
     execute format('revoke create on schema leasehold from %1$s cascade; '
                    'revoke trigger on all tables in schema leasehold from %1$s cascade', grantee);
   end loop;
-end $$;
+end;
 
--- Only roles with usage on the schema can call these. The first two need the privileges of `fence`, the next three need those for the
--- triggers of a table, and the others change nothing.
-grant execute on function leasehold.fence_leases, leasehold.prune_at_commit, leasehold.protect, leasehold.unprotect,
-  leasehold.refuse_unfenced, leasehold.timeline, leasehold.wait_for_standbys, leasehold.piece_key, leasehold.read_pieces,
-  leasehold.refuse_old_store to public;
-commit;
+-- These run with the privileges of their caller, or change nothing.
+grant execute on function leasehold.fence_leases, leasehold.fence_shared_lease, leasehold.abort_transaction, leasehold.prune_at_commit,
+  leasehold.protect, leasehold.unprotect, leasehold.refuse_unfenced, leasehold.timeline, leasehold.wait_for_standbys,
+  leasehold.piece_key, leasehold.read_pieces, leasehold.refuse_old_store to public;
+
+-- pg_dump fails unless it can read every table. So all roles may read the schema, which has only names and tokens, until a store
+-- keeps data in it.
+if is_new or not is_up_to_date then
+  grant usage on schema leasehold to public;
+  grant select on all sequences in schema leasehold to public;
+  grant select on all tables in schema leasehold to public;
+  perform leasehold.restrict_reads() where exists (select from leasehold.value);
+end if;

@@ -11,9 +11,14 @@ begin
       using errcode = 'LH004', hint = 'The write was committed before. End the transaction without a change.';
   elsif current_setting('leasehold.fenced', true) = this then
     this := set_config('leasehold.changed', this, true);
-  elsif tg_argv[0] is distinct from 'rows are checked' or tg_op = 'TRUNCATE' then
+  elsif nullif(current_setting('leasehold.maintenance', true), '')::boolean then
+    this := set_config('leasehold.changed', this, true);
+  elsif tg_argv[0] = 'rows are checked' and tg_op <> 'TRUNCATE' then
+    this := set_config('leasehold.changed', '', true); -- Maintenance mode may have ended within this transaction.
+  else
     raise exception 'table % can change only after leasehold.fence() has succeeded in the same transaction', tg_relid::regclass
       using errcode = 'LH004', hint = 'Fence an exclusive lease or a slot. Under autocommit, put the fence and the change between begin and commit.'
+        || ' For a migration or a data fix, run set local leasehold.maintenance = on.'
         || case when tg_op = 'INSERT' then ' If new rows need no lease, call leasehold.protect with allow_inserts => true.' else '' end;
   end if;
   return null;
@@ -22,6 +27,8 @@ end $$;
 -- Refuses changes to a table unless `fence` has returned true, and never false, in the same transaction. This guards against
 -- drivers that continue after an error, and code that omits the fence. With `allow_inserts`, new rows need no fence. Call it again
 -- to change that, after adding a partition or a child table, or after attaching this table to another one.
+--
+-- The setting `leasehold.maintenance = on` lifts the protection for one transaction or session.
 --
 -- It stops mistakes, not attacks: see docs/threats.md. It does not check which resource was fenced, and it forgets a fence that
 -- was rolled back to a savepoint. So fence several resources in one statement, which fails as a whole:

@@ -23,7 +23,7 @@ begin
   old := array(select key from jsonb_each_text(held) where value::bigint < prune.floor order by key collate "C");
   marks := array(select resource from leasehold.mark as m
                   where starts_with(resource, prune.prefix) and resource > after and token < prune.floor
-                    and not held ? regexp_replace(resource, '#[0-9]+$', '')
+                    and not jsonb_exists(held, regexp_replace(resource, '#[0-9]+$', ''))
                     and not exists (select from leasehold.value as v where v.resource = m.resource) order by resource limit 5000);
   -- The floors of earlier prunes take part, so that those around a lease are merged when it has ended.
   for name, is_mark in
@@ -67,21 +67,43 @@ create sequence if not exists leasehold.new_marks;
 -- The token at the previous prune. It is the next floor, so that few leases are older, and most fences need not look at floors.
 create sequence if not exists leasehold.prune_horizon minvalue 0 start 0;
 
+-- Earlier schemas accepted any token. This keeps the applications of a cluster that is ahead of the clock running.
+if not is_up_to_date then
+  perform setval('leasehold.prune_horizon', max(token)) from leasehold.mark having max(token) > date_part('epoch', now()) * 2 ^ 20;
+end if;
+
+-- A prune reads the marks of other transactions. If these are serializable and have read anything, that could abort them, or this one.
+create or replace function leasehold.would_conflict() returns boolean
+language sql set search_path = pg_catalog, pg_temp as $$
+  select current_setting('transaction_isolation') = 'serializable' and exists (
+    select from pg_locks where mode = 'SIReadLock' and pid is distinct from pg_backend_pid()
+       and database = (select oid from pg_database where datname = current_database()))
+$$;
+
 create or replace function leasehold.begin_prune(resource text, token bigint) returns void
 language plpgsql set search_path = pg_catalog, pg_temp as $$
 declare
   name text := split_part(resource, '#', 1);
+  ttl text := current_setting('leasehold.ttl');
+  idle_timeout interval := current_setting('idle_in_transaction_session_timeout');
+  is_serializable boolean := current_setting('transaction_isolation') = 'serializable';
   prefixes text[];
 begin
-  if exists (select from leasehold.store where cluster_id is not null) then
+  if leasehold.would_conflict() then
+    return;
+  elsif exists (select from leasehold.store where cluster_id is not null) then
     return; -- The store on this database prunes.
+  end if;
+  -- The transaction is idle while the library lists the leases, for up to 2 s or a quarter of the ttl.
+  if idle_timeout < least('3s', ttl::interval) then
+    perform set_config('idle_in_transaction_session_timeout', case when ttl::interval < '3s' then ttl else '3s' end, true);
   end if;
   perform set_config('leasehold.prune_floor', least(token, last_value)::text, true) from leasehold.prune_horizon;
   perform setval('leasehold.prune_horizon', token);
   insert into leasehold.commit_check values (null);
   prefixes := array(select left(name, n) from generate_series(1, length(name)) as n where substr(name, n, 1) = '/' order by n);
   -- A listing of all leases costs more. But marks pile up under prefixes that are never used again, as in import-7/row/1.
-  if prefixes = '{}' or currval('leasehold.new_marks') % 2 = 1 and exists (select from leasehold.mark offset 5000) then
+  if prefixes = '{}' or currval('leasehold.new_marks') % 2 = 1 and (is_serializable or exists (select from leasehold.mark offset 5000)) then
     prefixes := ''::text || prefixes;
   end if;
   perform set_config('leasehold.prune_prefixes', to_jsonb(prefixes)::text, true);
@@ -95,16 +117,16 @@ begin
   perform set_config('leasehold.prune_prefixes', '', true);
 end $$;
 
--- Gives way to other transactions, because the commit of the application matters more. A later prune makes up for it.
+-- Gives up after any error, because the commit of the application matters more. A later prune makes up for it.
 create or replace function leasehold.finish_prune() returns void
 language plpgsql set search_path = pg_catalog, pg_temp set lock_timeout = '20ms' as $$
 declare
   request jsonb := nullif(current_setting('leasehold.prune_request', true), '');
   floor bigint := nullif(current_setting('leasehold.prune_floor', true), '');
 begin
-  if floor > 0 and request is not null then
+  if floor > 0 and request is not null and not leasehold.would_conflict() then
     perform leasehold.prune(request ->> 'prefix', floor, request -> 'held', '');
   end if;
-exception when lock_not_available or serialization_failure or deadlock_detected then
+exception when others then
   raise log 'leasehold.fence has put off a prune: %', sqlerrm;
 end $$;

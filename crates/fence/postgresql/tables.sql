@@ -24,7 +24,7 @@ do $$ begin
     alter table leasehold.mark
       add column store_sequence bigint not null default 0,
       add column revision bigint not null default 0,
-      add column answer bytea not null default '\x00';
+      add column answer bytea not null default decode('00', 'hex');
   end if;
 end $$;
 
@@ -57,4 +57,4 @@ do $$ begin
 end $$;
 insert into leasehold.store default values on conflict do nothing;
 -- A store that has lost a table must not serve from a new, empty one.
-update leasehold.store set cluster_id = null, restore_id = 0 where not current_setting('leasehold.is_complete')::boolean;
+update leasehold.store set cluster_id = null, restore_id = 0 where not is_complete;

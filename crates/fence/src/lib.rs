@@ -102,17 +102,28 @@ pub use mark::{Admission, Mark};
 pub use stale::Stale;
 
 /// The same rule for PostgreSQL: a script that installs it, with the tables of the store.
+///
+/// The files are the parts of one PL/pgSQL block. They contain nothing that a migration tool takes
+/// for a placeholder or an escape: no `?`, `:name`, `${` or backslash.
 pub const POSTGRESQL: &str = concat!(
     include_str!("../postgresql/begin.sql"),
     include_str!("../postgresql/tables.sql"),
     include_str!("../postgresql/pieces.sql"),
     include_str!("../postgresql/location.sql"),
     include_str!("../postgresql/floors.sql"),
+    include_str!("../postgresql/wait.sql"),
     include_str!("../postgresql/fence.sql"),
+    include_str!("../postgresql/libraries.sql"),
     include_str!("../postgresql/commit.sql"),
     include_str!("../postgresql/prune.sql"),
     include_str!("../postgresql/protect.sql"),
     include_str!("../postgresql/raise_floor.sql"),
+    include_str!("../postgresql/repair.sql"),
+    include_str!("../postgresql/dumps.sql"),
     include_str!("../postgresql/privileges.sql"),
-    include_str!("../postgresql/protected_tables.sql"),
+    include_str!("../postgresql/end.sql"),
 );
+
+/// Gives the tables that 0.1.0 has protected today's triggers. It commits once for each table, so
+/// it runs after [`POSTGRESQL`], outside of a transaction.
+pub const POSTGRESQL_PROTECTED_TABLES: &str = include_str!("../postgresql/protected_tables.sql");

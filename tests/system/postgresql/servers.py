@@ -1,5 +1,6 @@
 """PostgreSQL servers for tests, in a temporary directory."""
 
+import json
 import os
 import pathlib
 import re
@@ -20,7 +21,9 @@ PGBOUNCER = shutil.which("pgbouncer") or "/usr/sbin/pgbouncer"
 
 
 def bin_directory():
-    """The directory of initdb and pg_ctl, which Debian does not put into the PATH."""
+    """The directory of initdb and pg_ctl, which Debian does not put into the PATH. POSTGRESQL_BIN selects another version."""
+    if chosen := os.environ.get("POSTGRESQL_BIN"):
+        return pathlib.Path(chosen)
     found = sorted(pathlib.Path("/usr/lib/postgresql").glob("*/bin"), key=lambda path: int(path.parent.name))
     return found[-1] if found else pathlib.Path(shutil.which("pg_ctl") or sys.exit("PostgreSQL is not installed")).parent
 
@@ -34,13 +37,14 @@ def chown_to_postgres(directory):
 class Server:
     """One PostgreSQL server on a socket of its own. Without `fsync`, it survives its own crash, but not that of the machine."""
 
-    def __init__(self, directory, name, fsync=False):
+    def __init__(self, directory, name, fsync=False, programs=None):
         self.directory, self.data, self.fsync = directory, directory / name, fsync
+        self.programs = programs or bin_directory()
         self.port = 5432 + len(list(directory.glob("*.port")))
         (directory / f"{name}.port").touch()
 
     def run(self, program, *arguments):
-        run(bin_directory() / program, *arguments, user="postgres", cwd=self.directory)
+        run(self.programs / program, *arguments, user="postgres", cwd=self.directory)
 
     def create(self):
         chown_to_postgres(self.directory)
@@ -49,7 +53,7 @@ class Server:
 
     def start(self, *settings):
         settings = ["listen_addresses=", f"fsync={self.fsync}", *settings]
-        command = [bin_directory() / "postgres", "-D", self.data, "-k", self.directory, "-p", self.port, *[f"--{one}" for one in settings]]
+        command = [self.programs / "postgres", "-D", self.data, "-k", self.directory, "-p", self.port, *[f"--{one}" for one in settings]]
         # With SIGQUIT, the server exits immediately, and still removes its shared memory.
         self.process = Process(self.directory, self.data.name, command, user="postgres", stop_signal=signal.SIGQUIT, cwd=self.directory)
         wait_for(lambda: "ready to accept" in self.process.output(), "PostgreSQL to start", self.process)
@@ -205,9 +209,9 @@ def start_primary(directory, fsync=False):
     return primary
 
 
-def start_application_database(directory):
+def start_application_database(directory, programs=None):
     """A server with the fence, set up as docs/postgresql.md says. The role `app` can use the table `orders`, which is not protected."""
-    server = Server(directory, "primary").create().start()
+    server = Server(directory, "primary", programs=programs).create().start()
     install(server.url())
     server.sql("create role app login", "create table orders (id int primary key, paid int not null default 0); grant all on orders to app")
     server.sql(*[statement for statement in recipe_statements() if statement.startswith("grant")])
@@ -225,6 +229,21 @@ def fence(connection, resource, token, sequence=0):
     is_alone = connection.autocommit and connection.info.transaction_status == psycopg.pq.TransactionStatus.IDLE
     with connection.transaction() if is_alone else nullcontext():
         return connection.execute("select leasehold.fence(%s, %s, %s)", (resource, token, sequence)).fetchone()[0]
+
+
+def fence_lease(connection, token, ttl_ms, resource="r", is_shared=False, **fields):
+    """What a library sends."""
+    lease = {"resource": resource, "token": token, "ttl_ms": ttl_ms, "is_shared": is_shared} | fields
+    connection.execute("select leasehold.fence_leases(%s)", (json.dumps([lease]),))
+
+
+def token_in(hours):
+    """The token that a cluster will issue after this time."""
+    return int((time.time() + 3600 * hours) * 2**20)
+
+
+def wait_until_blocked(server, connection):
+    wait_for(lambda: server.sql(f"select 1 from pg_locks where pid = {connection.info.backend_pid} and not granted"), "a blocked session")
 
 
 def refused(error, work):

@@ -40,7 +40,7 @@ def test_the_sql_install_is_idempotent_and_grants_applications_only_fencing_acce
             admin.execute("select leasehold.protect('accounts')")
             assert fence(app, "r", 1)
             for forbidden in [
-                "select * from leasehold.mark",
+                "update leasehold.mark set token = 1",
                 "delete from leasehold.mark",
                 "select leasehold.raise_floor(9)",
                 "select setval('leasehold.floor', 9)",

@@ -131,3 +131,24 @@ def test_table_inheritance_does_not_bypass_fencing(primary):
         refused("LH004", lambda: primary.sql(f"insert into {table} values (2)"))
         primary.sql("begin", "select leasehold.fence('whole', 1)", f"insert into {table} values (2)", "commit")
         assert primary.sql(f"select id from {table}") == [(2,)]
+
+
+def test_maintenance_mode_lifts_the_protection_only_for_its_own_transaction_or_session(primary, orders):
+    primary.sql("select leasehold.protect('orders')")
+    with primary.connect() as fixer:
+        for change in *CHANGES, NEW_ORDER:
+            fixer.execute("set local leasehold.maintenance = on")
+            fixer.execute(change)
+            fixer.rollback()
+        fixer.execute(f"set local leasehold.maintenance = true; {CHANGES[0]}")
+        # Meanwhile, others read and write as usual.
+        primary.sql("set lock_timeout = '1ms'", "begin", "select leasehold.fence('order/2', 1)", "table orders", NEW_ORDER, "commit")
+        refused("LH004", lambda: primary.sql(NEW_ORDER))
+        fixer.commit()
+        assert "leasehold.maintenance" in refused("LH004", lambda: fixer.execute(CHANGES[0]))
+        fixer.rollback()
+        fixer.execute(f"set local leasehold.maintenance = on; {CHANGES[0]}; set local leasehold.maintenance = off")
+        refused("LH004", lambda: fixer.execute(CHANGES[0]))
+        fixer.rollback()
+    with primary.connect(autocommit=True, options="-c leasehold.maintenance=on") as session:
+        [session.execute(change) for change in CHANGES]

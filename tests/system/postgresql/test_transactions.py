@@ -1,13 +1,14 @@
-"""What the fence does with the transaction around it: autocommit, pauses and isolation levels."""
+"""What the fence does with the transaction around it: autocommit, lease kinds and isolation levels."""
 
+import itertools
 import json
 from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
 import pytest
 
-from servers import bin_directory, fence, install, refused
-from testkit import TIMEOUT, run, wait_for
+from servers import bin_directory, fence, fence_lease, refused, token_in, wait_until_blocked
+from testkit import run
 
 FENCE, WRITE = "select leasehold.fence('r', 10)", "update plain set n = n + 1"
 
@@ -16,16 +17,6 @@ FENCE, WRITE = "select leasehold.fence('r', 10)", "update plain set n = n + 1"
 def database(primary, accounts):
     primary.sql("create table plain as select 0 as n", "create sequence ids", "grant all on plain, ids to app")
     return primary
-
-
-def fence_lease(connection, token, ttl_ms, resource="r", is_shared=False):
-    """What a library sends."""
-    lease = {"resource": resource, "token": token, "ttl_ms": ttl_ms, "is_shared": is_shared}
-    connection.execute("select leasehold.fence_leases(%s)", (json.dumps([lease]),))
-
-
-def wait_until_blocked(server, connection):
-    wait_for(lambda: server.sql(f"select 1 from pg_locks where pid = {connection.info.backend_pid} and not granted"), "a blocked session")
 
 
 @pytest.mark.safety
@@ -86,6 +77,44 @@ def test_a_shared_lease_permits_no_write_unless_an_exclusive_one_is_fenced_too(d
     assert database.sql("select count(*) from accounts") == [(2,)]
 
 
+@pytest.mark.safety
+def test_immediate_constraints_let_no_reader_write_wherever_they_are_set(database):
+    immediate = "set constraints all immediate"
+    with database.connect("app") as app:
+        for steps in itertools.permutations(["fence", immediate, WRITE, f"savepoint s; {immediate}; release s"]):
+            for writes in True, False:
+                for step in steps:
+                    fence_lease(app, 10, 60_000, is_shared=True) if step == "fence" else app.execute(
+                        step if writes or step != WRITE else "table plain"
+                    )
+                refused("LH006", app.commit) if writes else app.commit()
+    assert database.sql("select n, (select count(*) from leasehold.commit_check) from plain") == [(0, 0)]
+
+
+def test_a_serializable_read_is_no_write(database):
+    with database.connect("app", options="-c default_transaction_isolation=serializable") as app:
+        fence_lease(app, 10, 60_000, is_shared=True)
+        app.execute("table plain")
+        app.commit()
+        app.autocommit = True
+        refused("LH005", lambda: app.execute(f"{FENCE}, n from plain"))
+
+
+def test_a_read_only_transaction_is_told_why_it_cannot_be_fenced(database, standby):
+    assert "this transaction is read-only" in refused("LH007", lambda: database.sql("begin read only", FENCE))
+    assert "standby" in refused("LH007", lambda: standby.fence("r", 10))
+
+
+def test_a_token_from_the_future_is_rejected_unless_the_floor_shows_that_the_cluster_is_ahead(database):
+    now = token_in(hours=0)
+    for mistyped in 10 * now, token_in(hours=25), 2**63 - 1:
+        assert "raise_floor" in refused("LH008", lambda: database.fence("r", mistyped))
+    assert database.fence("r", now) and database.fence("r", token_in(hours=23))
+    database.sql(f"select leasehold.raise_floor({2 * now})")
+    assert database.fence("r", 2 * now + 1)
+    refused("LH008", lambda: database.fence("r", 20 * now))
+
+
 @pytest.mark.parametrize(
     "setting, without_ttl, with_ttl_of_2_minutes",
     [("0", "30s", "2min"), ("1d", "30s", "2min"), ("5min", "5min", "2min"), ("10s", "10s", "10s")],
@@ -99,105 +128,6 @@ def test_the_fence_limits_the_idle_time_of_its_own_transaction(database, setting
             found += app.execute("show idle_in_transaction_session_timeout").fetchone()
             app.commit()
     assert found == [without_ttl, with_ttl_of_2_minutes, setting]
-
-
-def in_a_statement(connection):
-    connection.pgconn.send_query(b"select pg_sleep(1000)")
-
-
-def in_a_large_result(connection):
-    connection.pgconn.send_query(b"select repeat('x', 1000) from generate_series(1, 100000)")
-
-
-def in_a_copy(connection):
-    connection.pgconn.send_query(b"copy plain from stdin")
-
-
-def between_prepare_and_execute(connection):
-    """As asyncpg does: a Parse and a Flush, but no Sync."""
-    connection.pgconn.enter_pipeline_mode()
-    connection.pgconn.send_prepare(b"", b"select 1")
-    connection.pgconn.send_flush_request()
-    connection.pgconn.flush()
-
-
-@pytest.mark.parametrize("pause", [in_a_statement, in_a_large_result, in_a_copy, between_prepare_and_execute])
-@pytest.mark.parametrize("has_mark", [False, True])
-def test_a_successor_ends_the_transaction_of_a_holder_that_is_not_idle(database, pause, has_mark):
-    if has_mark:
-        database.fence("r", 9)
-    old = database.connect("app")
-    # With this ttl, the idle timeout cannot be what ends the session.
-    fence_lease(old, 10, 3_600_000)
-    fence_lease(old, 20, 3_600_000, "a later lease")
-    old.execute(WRITE)
-    pause(old)
-    with database.connect("app", options=f"-c statement_timeout={TIMEOUT}s") as new:
-        fence_lease(new, 11, 1_000)
-        assert new.execute("select n, current_setting('lock_timeout') from plain").fetchone() == (0, "0")
-    assert "has ended process" in database.process.output()
-    old.close()
-
-
-def test_a_successor_that_gives_up_before_the_ttl_gets_through_with_its_retries(database):
-    def tries_once():
-        try:
-            return fence_lease(new, 11, 1_000) is None
-        except psycopg.errors.QueryCanceled:
-            new.rollback()
-
-    old = database.connect("app")
-    fence_lease(old, 10, 3_600_000)
-    in_a_copy(old)
-    with database.connect("app", options="-c statement_timeout=200ms") as new:
-        wait_for(tries_once, "a fence that succeeds")
-    old.close()
-
-
-def test_a_holder_that_has_released_after_a_long_statement_can_still_commit(database):
-    with database.connect("app") as holder, database.connect("app", options="-c lock_timeout=1ms") as new:
-        fence_lease(holder, 10, 60_000)
-        holder.execute(f"{WRITE}; select pg_sleep(3)")
-        refused("55P03", lambda: fence_lease(new, 11, 3_000))
-    assert database.sql("table plain") == [(1,)]
-
-
-def test_a_successor_ends_an_old_holder_that_keeps_sending_statements(database):
-    with database.connect("app") as new, ThreadPoolExecutor(1) as thread:
-        old = database.connect("app")
-        fence_lease(old, 10, 3_600_000)
-        successor = thread.submit(fence_lease, new, 11, 1_000)
-        with pytest.raises(psycopg.OperationalError):
-            wait_for(lambda: not old.execute("select"), "the end of the session")
-        successor.result()
-
-
-@pytest.mark.parametrize("token", [9, 10])
-def test_a_fence_never_ends_the_transaction_of_a_holder_that_is_not_older(database, token):
-    with database.connect("app") as holder, database.connect("app", options="-c lock_timeout=300ms") as waiter:
-        fence(holder, "other", 1)
-        fence(holder, "r", 10)
-        refused("55P03", lambda: fence_lease(waiter, token, 50))
-        holder.execute(WRITE)
-    assert database.sql("table plain") == [(1,)]
-
-
-def test_a_fence_that_may_not_end_the_old_holder_says_so(primary):
-    primary.sql("create role owner login", "create role app login", "create database owned owner owner")
-    install(primary.url("owner", database="owned"))
-    with (
-        psycopg.connect(primary.url("owner", database="owned"), autocommit=True) as owner,
-        psycopg.connect(primary.url("app", database="owned")) as new,
-    ):
-        owner.execute("grant usage on schema leasehold to app; grant execute on function leasehold.fence to app")
-        old = psycopg.connect(primary.url("app", database="owned"))
-        fence_lease(old, 10, 3_600_000)
-        said = refused("55P03", lambda: fence_lease(new, 11, 1_000))
-        assert f"pg_terminate_backend({old.info.backend_pid})" in said and "grant pg_signal_backend to owner" in said, said
-        new.rollback()
-        primary.sql("grant pg_signal_backend to owner")
-        fence_lease(new, 11, 1_000)
-        old.close()
 
 
 @pytest.mark.parametrize("level", ["read committed", "repeatable read", "serializable"])

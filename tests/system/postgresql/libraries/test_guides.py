@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from servers import recipe_statements
+from servers import recipe_statements, token_in
 from testkit import ROOT, attempt, block, run
 
 GO = Path(__file__).parents[1] / "drivers" / "go" / "go-with-drivers"
@@ -32,7 +32,7 @@ def assert_pays_until_a_later_holder_has_fenced(primary, cluster, *command):
     environment = cluster.environment() | {"DATABASE_URL": f"host={primary.directory} port={primary.port} user=app dbname=postgres"}
 
     run(*command, env=environment)
-    primary.fence("account/7", 2**62)
+    primary.fence("account/7", token_in(hours=1))
     late = attempt(*command, env=environment)
 
     assert late.returncode == 1 and re.search("the database (has )?refused its token", late.stderr), late

@@ -2,12 +2,12 @@
 
 use std::io::Write;
 
+use leasehold_fence::{POSTGRESQL, POSTGRESQL_PROTECTED_TABLES};
+
 use super::psql;
 use crate::common::Common;
 use crate::exit::Failure;
 use crate::output::print_bytes;
-
-const SQL: &[u8] = leasehold_fence::POSTGRESQL.as_bytes();
 
 /// The exit status of psql if it cannot connect, or has lost its connection.
 const PSQL_NOT_CONNECTED: i32 = 2;
@@ -15,10 +15,15 @@ const PSQL_NOT_CONNECTED: i32 = 2;
 const PSQL_STATEMENT_FAILED: i32 = 3;
 
 pub(super) fn run(common: &Common, url: Option<&str>) -> Result<(), Failure> {
-    let Some(url) = url else { return print_bytes(SQL) };
-    let mut psql = psql::start(common, url, &[])?;
+    let Some(url) = url else { return print_bytes(POSTGRESQL.as_bytes()) };
+    // The database's owner controls the default isolation level. With an older snapshot, the
+    // script could miss an object that it must refuse.
+    let script = format!(
+        "begin isolation level read committed;\n{POSTGRESQL}commit;\n{POSTGRESQL_PROTECTED_TABLES}"
+    );
+    let mut psql = psql::start(common, url, &["--set=SHOW_CONTEXT=never"])?;
     // Ignore a write error, because psql reports the cause and its exit status decides.
-    let _ = psql.stdin.take().expect("it is a pipe").write_all(SQL);
+    let _ = psql.stdin.take().expect("it is a pipe").write_all(script.as_bytes());
     let ended = psql.wait_with_output()?;
     if ended.status.success() {
         return Ok(());
