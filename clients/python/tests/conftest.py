@@ -10,6 +10,7 @@ from contextlib import contextmanager
 import pytest
 from leasehold_client import Client
 
+from servers import recipe_statements, start_primary
 from testkit import Cluster, Process, temporary_directory, wait_for
 
 PRELUDE = """\
@@ -96,3 +97,24 @@ def start(directory, resource):
         return Program(directory, name, command, stdin=subprocess.PIPE, cwd=directory, env=environment)
 
     return start
+
+
+@pytest.fixture(scope="module")
+def server():
+    with temporary_directory() as directory:
+        server = start_primary(directory)
+        server.sql(
+            "create role app login",
+            "create table accounts (id int primary key, balance int); create table visits (id int)",
+            "grant all on accounts, visits to app",
+            *recipe_statements(),
+        )
+        server.settings = {"host": str(directory), "port": server.port, "user": "app", "database": "postgres"}
+        yield server
+
+
+@pytest.fixture
+def database(server):
+    """The server, where the protected table `accounts` has only account 7, with a balance of 0."""
+    server.sql("set session_replication_role = replica", "delete from visits", "delete from accounts", "insert into accounts values (7, 0)")
+    return server

@@ -15,8 +15,7 @@ from sqlalchemy import create_engine, event, text
 from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session, async_sessionmaker, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scoped_session, sessionmaker
 
-from servers import recipe_statements, start_primary
-from testkit import blocks, temporary_directory, wait_for
+from testkit import blocks, wait_for
 
 
 class Base(DeclarativeBase):
@@ -27,27 +26,6 @@ class Account(Base):
     __tablename__ = "accounts"
     id: Mapped[int] = mapped_column(primary_key=True)
     balance: Mapped[int]
-
-
-@pytest.fixture(scope="module")
-def server():
-    with temporary_directory() as directory:
-        server = start_primary(directory)
-        server.sql(
-            "create role app login",
-            "create table accounts (id int primary key, balance int); create table visits (id int)",
-            "grant all on accounts, visits to app",
-            *recipe_statements(),
-        )
-        server.settings = {"host": str(directory), "port": server.port, "user": "app", "database": "postgres"}
-        yield server
-
-
-@pytest.fixture
-def database(server):
-    """The server, where the protected table `accounts` has only account 7, with a balance of 0."""
-    server.sql("set session_replication_role = replica", "delete from visits", "delete from accounts", "insert into accounts values (7, 0)")
-    return server
 
 
 def balance(database):
