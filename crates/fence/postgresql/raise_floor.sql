@@ -2,8 +2,8 @@
 -- acquired after the restore: the marks that were set after the backup are lost. It waits up to 10 seconds for open transactions.
 -- If a store on this database has noticed the restore and is unbound, `leasehold data adopt` does the same.
 --
--- To correct a mistyped floor, run `leasehold data lower-floor`. Without a store, acquire a lease, and run
--- `select setval('leasehold.floor', TOKEN)`. That is unsafe if the lease cluster was rolled back.
+-- Unlike `fence`, it accepts a token that is far ahead of the clock, because a cluster can be ahead through `--above`. To correct a
+-- mistyped floor, run `leasehold data lower-floor --database URL`.
 create or replace function leasehold.raise_floor(token bigint) returns void
 language plpgsql set search_path = pg_catalog, pg_temp set lock_timeout = '10s' as $$
 begin
@@ -14,7 +14,12 @@ begin
     perform set_config('synchronous_commit', 'on', true);
   end if;
   lock table leasehold.mark in exclusive mode;
+  perform from leasehold.store for update;
   perform setval('leasehold.floor', greatest(token, (select last_value from leasehold.floor)));
+  -- Tokens follow the wall clock, with 2^20 of them in a second.
+  if token > extract(epoch from clock_timestamp() + interval '24 hours') * (1 << 20) then
+    raise warning 'the floor % is more than a day ahead of the clock; if it is mistyped, run `leasehold data lower-floor --database URL`', token;
+  end if;
   -- Skips revisions, so that the store never reuses a version that a client read before the restore. The random part separates
   -- two restores of the same backup.
   update leasehold.store set first_revision = greatest(first_revision, (select max(revision) from leasehold.mark)) + (1::bigint << 40)

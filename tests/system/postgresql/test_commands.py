@@ -96,7 +96,13 @@ def test_a_malformed_url_reaches_neither_psql_nor_a_message(directory, recorder)
 
 
 def test_no_process_has_the_password_in_its_arguments_while_psql_connects(directory, cluster):
-    for line in ["install-sql URL", "prune a/ --database URL", "prune --database=URL a/"]:
+    for line in [
+        "install-sql URL",
+        "prune a/ --database URL",
+        "prune --database=URL a/",
+        "reset-mark a --database URL",
+        "lower-floor --database=URL",
+    ]:
         with socket.create_server(("127.0.0.1", 0)) as server:
             server.settimeout(TIMEOUT)
             url = f"postgresql://ann:s3cret@127.0.0.1:{server.getsockname()[1]}/orders?sslpassword=s3cret"

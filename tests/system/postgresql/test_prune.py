@@ -56,7 +56,7 @@ def test_random_prunes_refuse_no_live_lease_and_accept_no_old_token(primary, see
                     with admin.transaction(force_rollback=True):
                         assert fence(admin, name, live), seed
                 for name in choose.sample(list(newest), min(len(newest), 10)):
-                    with pytest.raises(psycopg.Error, match="is old|below the floor"):
+                    with pytest.raises(psycopg.Error, match="stale fencing token|below the floor"):
                         fence(admin, name, newest[name] - 1)
                     refusals += 1
         prune(admin, "", 700, {})

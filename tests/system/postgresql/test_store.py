@@ -18,7 +18,7 @@ import psycopg
 import pytest
 
 from conformance.smoke import channel, store_pb, store_rpc
-from servers import PGBOUNCER, Server, add_standby, bin_directory, fence, install, pooler, refused, slow_link, start_pair, start_primary
+from servers import PGBOUNCER, Server, add_standby, bin_directory, fence, install, pooler, refused, slow_link, start_pair, start_primary, token_in
 from stores import UNREPLICATED, Replica, append, bind, fenced, log_of, reason, replicas, retried, status, stub
 from testkit import LEASEHOLD, ROOT, TIMEOUT, attempt, free_port, run, wait_for
 
@@ -481,7 +481,7 @@ def test_an_operator_repairs_mistyped_floors_and_marks_even_after_a_restore(dire
         old = cluster.acquire("mistyped/old")
         append(store, "mistyped/mark", cluster.acquire("mistyped/mark"), 1, "kept")
         cluster.release("mistyped/mark")
-        server.fence("mistyped/mark", huge)
+        server.sql(f"update leasehold.mark set token = {huge}")
         server.sql(f"select leasehold.raise_floor({huge + 1})", f"insert into leasehold.prefix_floor values ('mistyped/', {huge + 2})")
         restore_dump("--clean")(server)()
         wait_for_error("--mistyped", client, "data", "adopt", cluster.id)
@@ -567,9 +567,9 @@ def test_a_database_mismatch_is_detected_even_if_counting_rows_is_slow(primary, 
 
 
 def test_an_operator_resets_a_mark_although_the_first_store_is_down(primary, client):
-    primary.fence("forged", 1 << 62)
+    primary.fence("forged", wrong := token_in(1))
     client.run("--store", f"127.0.0.1:1,{client.store}", "data", "reset-mark", "forged")
-    assert status(stub(client.store)).highest_token < 1 << 62
+    assert status(stub(client.store)).highest_token < wrong
 
 
 def test_a_database_copy_has_a_different_identity(primary, cluster, stores):
@@ -583,7 +583,7 @@ def test_a_database_copy_has_a_different_identity(primary, cluster, stores):
 
 def test_a_frozen_store_does_not_keep_its_locks(primary, cluster, stores):
     frozen, other, token = stores[0], stores[1].stub(), cluster.acquire("frozen")
-    primary.fence("frozen", 1 << 62)
+    primary.fence("frozen", wrong := token_in(1))
     sessions = lambda state: primary.sql(f"select 1 from pg_stat_activity where application_name = 'leasehold store' and {state}")
     # The trigger blocks the store inside its transaction. The reset of a mark is counted before the commit is sent.
     primary.sql(
@@ -591,7 +591,7 @@ def test_a_frozen_store_does_not_keep_its_locks(primary, cluster, stores):
         "$$ begin while not pg_try_advisory_xact_lock(1) loop perform pg_sleep(0.01); end loop; return new; end $$",
         "create trigger slow before update of resets on leasehold.store for each row execute function slow()",
     )
-    request = store_pb.ResetMarkRequest(resource="frozen", expected_mark=store_pb.Mark(token=1 << 62), token=token)
+    request = store_pb.ResetMarkRequest(resource="frozen", expected_mark=store_pb.Mark(token=wrong), token=token)
     admin = store_rpc.StoreAdminServiceStub(channel(frozen.address()))
     try:
         with primary.connect() as gate:

@@ -6,22 +6,26 @@ mod install_sql;
 mod keys;
 mod prune;
 mod psql;
+mod repair;
+mod repair_database;
 mod session;
 mod usage;
 
 use std::path::PathBuf;
 
-use leasehold_admin::{Adoption, LoweredFloor, MarkReset, Replaces};
+use leasehold_admin::{Adoption, Replaces};
 use leasehold_types::trim_input;
 
 use crate::backup::TargetArgs;
 use crate::common::Common;
-use crate::exit::{Exit, Failure, NOT_ACQUIRED, with_advice};
+use crate::exit::{Exit, Failure, UNAVAILABLE, with_advice};
+use crate::outage::diagnose_store;
 use crate::output::{Show, say};
 pub(super) use connection_string::may_contain_password;
 use keys::{DeleteArgs, FenceArgs, GetArgs, ListArgs, Store, ValueArgs};
 use prune::PruneArgs;
 pub(super) use psql::hide_password;
+use repair::{LowerFloorArgs, ResetMarkArgs};
 
 const HOLDERS_ARE_REFUSED: &str = "leasehold: the store refuses all existing leases, and has each \
     one revoked that tries to use it: holders must acquire again";
@@ -62,7 +66,13 @@ pub(crate) struct DataArgs {
 impl DataArgs {
     /// Whether the command calls the cluster too, and so explains an outage itself.
     pub(crate) fn diagnoses_itself(&self) -> bool {
-        matches!(self.verb, DataCommand::Restore { .. } | DataCommand::Prune(_))
+        matches!(
+            self.verb,
+            DataCommand::Restore { .. }
+                | DataCommand::Prune(_)
+                | DataCommand::ResetMark(_)
+                | DataCommand::LowerFloor(_)
+        )
     }
 
     /// The argument with the URL of a PostgreSQL database.
@@ -70,6 +80,8 @@ impl DataArgs {
         match &self.verb {
             DataCommand::InstallSql { url } => url.as_deref(),
             DataCommand::Prune(prune) => prune.database.as_deref(),
+            DataCommand::ResetMark(reset) => reset.target.database.as_deref(),
+            DataCommand::LowerFloor(lower) => lower.target.database.as_deref(),
             _ => None,
         }
     }
@@ -178,26 +190,29 @@ Examples:
     Prune(PruneArgs),
     /// Reset a high-water mark that a forged or mistyped token has raised
     ///
-    /// The store accepts no such token, but `leasehold.fence` in its PostgreSQL does, and older
-    /// versions did. Such a token makes the store refuse all real ones. This command acquires the resource, and
-    /// resets the mark to the new lease's token. All older tokens stay refused. Waits for a current
-    /// holder for up to --timeout. JSON: resource, token
-    ResetMark {
-        /// The resource, or a slot such as jobs/pool#3. For a slot, first stop all clients of its
-        /// resource
-        resource: String,
-    },
+    /// A mark above the cluster's tokens makes the store and `leasehold.fence` reject all holders.
+    /// The store accepts no such token, but `leasehold.fence` accepts one that is less than a day
+    /// ahead, and older versions accepted any. This command acquires the resource, and resets the
+    /// mark to the new lease's token. All older tokens stay rejected. Waits for a current holder
+    /// for up to --timeout. JSON: resource, token, was_needed
+    #[command(after_long_help = "\
+Examples:
+  leasehold data reset-mark jobs/nightly
+  leasehold data reset-mark account/7 --database postgresql://admin@db.corp/orders")]
+    ResetMark(ResetMarkArgs),
     /// Lower a mistyped floor to the next token of the cluster
     ///
-    /// A floor above the cluster's tokens makes the store refuse all of them. This command lowers
-    /// each such floor, also those of prefixes. All tokens that were issued before now stay
-    /// refused. If the store's config sets the floor, first correct it, and restart the store.
-    /// JSON: from, floor
+    /// A floor above the cluster's tokens makes the store and `leasehold.fence` reject all of them.
+    /// This command lowers each such floor, also those of prefixes. All tokens that were issued
+    /// before now stay rejected. If the store's config sets the floor, first correct it, and
+    /// restart the store. With --database, the command gets the token by acquiring the resource
+    /// "leasehold/lower-floor". JSON: from, floor
     #[command(after_long_help = "\
 Examples:
   leasehold data lower-floor               # shows the floor and the cluster's next token
-  leasehold data lower-floor --mistyped")]
-    LowerFloor(Mistyped),
+  leasehold data lower-floor --mistyped
+  leasehold data lower-floor --mistyped --database postgresql://admin@db.corp/orders")]
+    LowerFloor(LowerFloorArgs),
     /// Install the fencing functions in a PostgreSQL database, to protect its existing data
     ///
     /// Needs `psql`. Changes only the schema "leasehold", and is idempotent. Refuses a schema with
@@ -216,7 +231,7 @@ Examples:
 
 #[derive(Debug, clap::Args)]
 struct Mistyped {
-    /// Confirm that the store's tokens and floors above those of the cluster are mistakes. Unsafe
+    /// Confirm that the stored tokens and floors above those of the cluster are mistakes. Unsafe
     /// if the cluster was rolled back or replaced: use `cluster restore --above` then
     #[arg(long)]
     mistyped: bool,
@@ -249,28 +264,11 @@ pub(crate) async fn run(common: &Common, args: &DataArgs) -> Result<Exit, Failur
             say(JOBS_MAY_REPEAT);
             Ok(Exit::Done)
         }
-        DataCommand::ResetMark { resource } => {
-            let (admin, store) = (common.cluster_admin()?, common.store_client("")?);
-            let reset = admin.reset_mark(&store, resource).await.map_err(|error| {
-                let advice = "; the reset needs the lease, so stop its holders and the clients that \
-                              wait for it. Or raise --timeout, and meanwhile `leasehold revoke` each \
-                              of them";
-                with_advice(error, NOT_ACQUIRED, advice)
-            })?;
-            common.output.show(&reset).map(|()| Exit::Done)
-        }
+        DataCommand::ResetMark(args) => repair::reset_mark(common, args).await,
         DataCommand::InstallSql { url } => {
             install_sql::run(common, url.as_deref()).map(|()| Exit::Done)
         }
-        DataCommand::LowerFloor(Mistyped { mistyped }) => {
-            let (admin, store) = (common.cluster_admin()?, common.store_client("")?);
-            let lowered = admin.lower_floor(&store, *mistyped).await?;
-            common.output.show(&lowered)?;
-            if lowered.floor < lowered.from {
-                say(HOLDERS_ARE_REFUSED);
-            }
-            Ok(Exit::Done)
-        }
+        DataCommand::LowerFloor(args) => repair::lower_floor(common, args).await,
         DataCommand::Adopt { cluster, binding: BindingArgs { confirmation, replaces } } => {
             let (admin, store) = (common.cluster_admin()?, common.store_client("")?);
             let cluster = trim_input(cluster);
@@ -296,31 +294,22 @@ pub(crate) async fn run(common: &Common, args: &DataArgs) -> Result<Exit, Failur
     }
 }
 
+/// Runs a command that could also take `--database`. Adds `advice` if the store is missing or down.
+async fn use_store(
+    common: &Common,
+    command: impl Future<Output = Result<Exit, Failure>>,
+    advice: &str,
+) -> Result<Exit, Failure> {
+    diagnose_store(common, command).await.map_err(|failure| {
+        let code = if common.store.is_empty() { failure.code } else { UNAVAILABLE };
+        with_advice(failure, code, &format!(". {advice}"))
+    })
+}
+
 impl Show for Adoption {
     fn text(&self) -> String {
         let Self { cluster_id, floor, was_bound, .. } = self;
         let is = if *was_bound { "was already" } else { "is" };
         format!("the store {is} bound to cluster {cluster_id}, starting at token {floor}")
-    }
-}
-
-impl Show for LoweredFloor {
-    fn text(&self) -> String {
-        match *self {
-            Self { from, floor } if floor < from => format!("lowered the floor {from} to {floor}"),
-            Self { .. } => "no floor is above the next token, so nothing was changed".to_owned(),
-        }
-    }
-}
-
-impl Show for MarkReset {
-    fn text(&self) -> String {
-        let Self { resource, token, was_needed } = self;
-        match was_needed {
-            true => format!("{resource}: the store accepts token {token} and higher"),
-            false => {
-                format!("{resource}: the store accepts the newest token, so nothing was changed")
-            }
-        }
     }
 }

@@ -6,9 +6,10 @@ use leasehold_admin::{LiveLeases, OldestLease, PruneResult};
 use serde::{Deserialize, Serialize};
 
 use super::session::{Session, check_database, literal};
+use super::use_store;
 use crate::common::Common;
-use crate::exit::{Exit, Failure, UNAVAILABLE, with_advice};
-use crate::outage::{diagnose_cluster, diagnose_store};
+use crate::exit::{Exit, Failure};
+use crate::outage::diagnose_cluster;
 use crate::output::{Show, say, say_if_interactive};
 
 const USE_DATABASE: &str =
@@ -55,10 +56,7 @@ pub(super) async fn run(common: &Common, args: &PruneArgs) -> Result<Exit, Failu
     let PruneArgs { prefix, database } = args;
     match database {
         Some(url) => diagnose_cluster(common, prune_database(common, prefix, url)).await,
-        None => diagnose_store(common, prune_store(common, prefix)).await.map_err(|failure| {
-            let code = if common.store.is_empty() { failure.code } else { UNAVAILABLE };
-            with_advice(failure, code, &format!(". {USE_DATABASE}"))
-        }),
+        None => use_store(common, prune_store(common, prefix), USE_DATABASE).await,
     }
 }
 
@@ -86,7 +84,7 @@ async fn prune_database(common: &Common, prefix: &str, url: &str) -> Result<Exit
         common.cluster_admin()?.live_leases(prefix, EXEMPT_MAX).await?;
     let held = literal(&serde_json::to_string(&exempt).map_err(Failure::from_error)?);
     let mut session = Session::start(common, url)?;
-    let place = check_database(&mut session, &cluster_id)?;
+    let place = check_database(&mut session, &cluster_id, "prune")?;
     let (prefix_literal, mut after) = (literal(prefix), Some(String::new()));
     #[derive(Deserialize)]
     struct Floor {

@@ -11,40 +11,50 @@ use crate::common::Common;
 use crate::exit::{Failure, OTHER};
 use crate::output::ms;
 
-/// Refuses a database with an old schema, or of another cluster. Returns its description.
-pub(super) fn check_database(session: &mut Session, cluster_id: &str) -> Result<String, Failure> {
+/// Refuses a database of another cluster, or whose schema lacks `function`. Returns its description.
+pub(super) fn check_database(
+    session: &mut Session,
+    cluster_id: &str,
+    function: &str,
+) -> Result<String, Failure> {
     #[derive(Deserialize)]
     struct Schema {
         database: String,
-        can_prune: bool,
+        has_function: bool,
         owner: Option<String>,
         is_owner: Option<bool>,
     }
     #[derive(Deserialize)]
     struct Binding {
         bound_to: Option<String>,
+        has_row: bool,
     }
-    let Schema { database, can_prune, owner, is_owner } = session.query(
+    let Schema { database, has_function, owner, is_owner } = session.query(&format!(
         "select database, pg_get_userbyid(nspowner) as owner, \
                 pg_has_role(nspowner, 'usage') as is_owner, \
-                exists (select from pg_proc where pronamespace = n.oid and proname = 'prune') \
-                  as can_prune \
-           from current_database() as database left join pg_namespace as n on nspname = 'leasehold'",
-    )?;
+                exists (select from pg_proc where pronamespace = n.oid and proname = '{function}') \
+                  as has_function \
+           from current_database() as database left join pg_namespace as n on nspname = 'leasehold'"
+    ))?;
     let place = format!("the database {database:?}");
-    if !can_prune {
+    if !has_function {
         return Err(Failure::other(format!(
-            "{place} does not have the function leasehold.prune; check the URL, and run \
+            "{place} does not have the function leasehold.{function}; check the URL, and run \
              `leasehold data install-sql URL`"
         )));
     }
     if let (Some(owner), Some(false)) = (owner, is_owner) {
         return Err(Failure::other(format!(
-            "only the owner of the schema \"leasehold\" may prune {place}; log in as {owner:?}"
+            "only the owner of the schema \"leasehold\" may change it in {place}; log in as {owner:?}"
         )));
     }
-    match session.query("select max(cluster_id) as bound_to from leasehold.store")? {
-        Binding { bound_to: Some(other) } if other != cluster_id => Err(Failure::new(
+    match session
+        .query("select max(cluster_id) as bound_to, count(*) > 0 as has_row from leasehold.store")?
+    {
+        Binding { has_row: false, .. } => Err(Failure::other(format!(
+            "the table leasehold.store in {place} is empty; run `leasehold data install-sql URL`"
+        ))),
+        Binding { bound_to: Some(other), .. } if other != cluster_id => Err(Failure::new(
             OTHER,
             "WRONG_CLUSTER",
             format!(

@@ -201,6 +201,12 @@ statements! {
     /// Lowers the floors that are exactly $1 to $2.
     lower_floors: "with prefixes as (update leasehold.prefix_floor set floor = $2 where floor = $1)
                    select setval('leasehold.floor', $2) from leasehold.floor where last_value = $1";
+    /// After a repair, lowers the token up to which `fence` accepts tokens from the future to $1. A
+    /// role that got its privileges under the schema of 0.1.0 has none for that sequence.
+    lower_horizon: "select case when has_sequence_privilege(id, 'select')
+                                 and has_sequence_privilege(id, 'update')
+                      then case when pg_sequence_last_value(id) > $1 then setval(id, $1) end end
+                    from to_regclass('leasehold.prune_horizon') as id";
     set_resets: "update leasehold.store set resets = $1 where resets = $2";
     raise_floor: "select setval('leasehold.floor', greatest($1, last_value)) from leasehold.floor";
     /// Serializes prunes. Also reports whether the installed `fence` supports prefix floors.

@@ -252,11 +252,13 @@ async fn write_metadata(
         }
         Some(Request::LowerFloor(LowerFloor { from, to, .. })) => {
             client.execute(&sql.lower_floors, &[&signed(from.get()), &signed(to.get())]).await?;
+            client.execute(&sql.lower_horizon, &[&signed(to.get())]).await?;
         }
         _ => {}
     }
     for (resource, token) in resets {
         client.execute(&sql.lower_tokens, &[resource, &signed(*token)]).await?;
+        client.execute(&sql.lower_horizon, &[&signed(*token)]).await?;
     }
     Ok(true)
 }
