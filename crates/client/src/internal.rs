@@ -22,7 +22,7 @@ use crate::lease::session::EndRequest;
 pub use crate::random::Random;
 pub use crate::recipes::shards::Offer;
 use crate::recipes::shards::Shards;
-pub use crate::sql::fence::{SqlFailure, SqlFence, SqlPrune};
+pub use crate::sql::fence::{SqlFailure, SqlFence};
 use crate::store::client::StoreClient;
 use crate::store::types::Entry;
 use crate::transport::channels::Link;

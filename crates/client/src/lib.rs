@@ -42,8 +42,9 @@
 //! own storage, send [`LeaseGuard::token`] with every write and compare it there. If the work reads
 //! before it writes, it must also send the token before the read, as `docs/databases.md` shows.
 //!
-//! With the feature `postgres`, `lease.fence(&transaction).await?` does this for a transaction of
-//! `tokio-postgres` in your own database. `docs/postgresql.md` has the set-up.
+//! [`LeaseGuard::fence_with`] does this for a transaction in your own PostgreSQL database, with any
+//! driver. With the feature `postgres`, `lease.fence(&transaction).await?` is the short form for
+//! `tokio-postgres`. `docs/postgresql.md` has the set-up.
 //!
 //! # Beyond one exclusive lease
 //!
@@ -174,6 +175,7 @@ pub use leasehold_net::{Connector, LoadError, TcpConnector, TlsConnector, TlsFil
 pub use recipes::acquire_all::LeaseSet;
 pub use recipes::election::{Campaign, Leader, Leadership, Observer};
 pub use recipes::shards::{Shard, Shards, ShardsBuilder};
+pub use sql::function::FenceError;
 #[cfg(feature = "postgres")]
 pub use sql::postgres::TransactionError;
 pub use store::client::StoreClient;

@@ -3,22 +3,25 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_types::{AccessRefusal, ClaimState, LeaseKind};
+use leasehold_types::{AccessRefusal, ClaimState, LeaseKind, ResourceName};
 
-use crate::error::{Error, Loss, LostReason};
+use crate::error::{Error, Loss};
 use crate::lease::handles::client::Client;
 use crate::lease::handles::guard::{LeaseGuard, LossReporter};
 use crate::lease::handles::unary::Listing;
 use crate::lease::session::held::HeldLease;
 use crate::sql::json::{Quoted, parse_strings};
+use crate::sql::rejection::Rejection;
 
 /// The longest listing for a prune. The application's transaction is idle meanwhile.
 const LISTING_TIMEOUT_MAX: Duration = Duration::from_secs(2);
 
 /// One fence of a PostgreSQL transaction, for one or several leases.
 ///
-/// A driver runs [`FENCE`](Self::FENCE) with [`argument`](Self::argument). It passes an error to
-/// [`on_error`](Self::on_error), and a result other than null to [`list`](Self::list).
+/// A driver runs [`FENCE`](Self::FENCE) with [`argument`](Self::argument), and passes an error to
+/// [`on_error`](Self::on_error). If the result has [`prefixes`](Self::prefixes), it runs
+/// [`PRUNE`](Self::PRUNE) with their [`list`](Self::list). Then it checks the leases again. If any
+/// step fails, it runs [`ABORT`](Self::ABORT).
 #[derive(Clone, Debug)]
 pub struct SqlFence {
     /// Sorted by name, so that all transactions lock the marks in the same order.
@@ -29,28 +32,24 @@ pub struct SqlFence {
 /// What an error of [`SqlFence::FENCE`] means.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SqlFailure {
-    /// The database has refused a token, and its lease is now lost.
-    Lost(Loss),
+    /// The database has rejected the token of this resource, and its lease is now lost.
+    Lost(ResourceName, Loss),
     /// The database lacks the fence. [`SqlFence::NOT_INSTALLED`] is the text for that.
     NotInstalled,
     /// The application must get the driver's error unchanged.
     Other,
 }
 
-/// The arguments of [`SqlFence::PRUNE`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SqlPrune {
-    /// The prefix that was listed.
-    pub prefix: String,
-    /// A JSON object with the oldest token of each held resource.
-    pub live: String,
-}
-
 impl SqlFence {
-    /// The statement that fences. Its argument is text, and its result is text or null.
-    pub const FENCE: &str = "select leasehold.fence_leases($1)";
-    /// The statement that schedules a prune. Both arguments are text.
-    pub const PRUNE: &str = "select leasehold.prune_at_commit($1, $2)";
+    /// The statement that fences. Each statement has one text parameter and one text result.
+    pub const FENCE: &str = "select coalesce(leasehold.fence_leases($1), '[]') as leasehold";
+    /// The statement that schedules a prune.
+    pub const PRUNE: &str = "select cast(leasehold.prune_at_commit(request ->> 'prefix', \
+        request ->> 'held') as text) as leasehold from cast(cast($1 as text) as jsonb) as request";
+    /// The statement that always fails, so that the transaction cannot commit.
+    pub const ABORT: &str = "select leasehold.abort_transaction($1) as leasehold";
+    /// The argument of [`ABORT`](Self::ABORT), for the database's log.
+    pub const ABORT_REASON: &str = "the library's fence has failed";
     /// The message for [`SqlFailure::NotInstalled`].
     pub const NOT_INSTALLED: &str = "the database has no fence, or an older one than this library \
         needs; run `leasehold data install-sql URL`";
@@ -71,61 +70,61 @@ impl SqlFence {
         Ok(Self { leases: leases.collect(), client })
     }
 
+    /// Checks the leases again. A holder that is valid while it has the mark locked is the current
+    /// holder, even if the database has lost marks.
+    pub(crate) fn check(&self) -> Result<(), Loss> {
+        self.leases.iter().try_for_each(|(lease, _)| lease.check().map(drop))
+    }
+
     /// The argument of [`FENCE`](Self::FENCE). `has_begun` says that the driver proves the
     /// connection to be in a transaction, so that the database need not check it.
     pub fn argument(&self, has_begun: bool) -> String {
         let items = self.leases.iter().map(|(lease, _)| {
+            let is_shared = lease.kind == LeaseKind::Shared;
+            // Readers can have the same token, so the token does not identify their holder.
+            let client = match is_shared {
+                true => format!(r#","client":"{:032x}""#, self.client.id()),
+                false => String::new(),
+            };
             format!(
-                r#"{{"resource":{},"token":{},"ttl_ms":{},"is_shared":{},"has_begun":{has_begun}}}"#,
+                r#"{{"resource":{},"token":{},"ttl_ms":{},"is_shared":{is_shared},"has_begun":{has_begun}{client}}}"#,
                 Quoted(lease.fenced_as.as_str()),
                 lease.token,
                 lease.ttl.as_millis(),
-                lease.kind == LeaseKind::Shared,
             )
         });
         format!("[{}]", Vec::from_iter(items).join(","))
     }
 
-    /// Interprets an error of [`FENCE`](Self::FENCE). If the database has refused a token, marks
-    /// that lease as lost and stops its renewals. A driver may have added text around `message`.
-    pub fn on_error(&self, sqlstate: &str, message: &str) -> SqlFailure {
-        let reason: fn(u64, u64) -> LostReason = match sqlstate {
-            "LH001" => |token, mark_token| LostReason::StaleToken {
-                token,
-                mark_token,
-                mark_sequence: 0,
-                is_from_database: true,
-            },
-            "LH003" => {
-                |token, floor| LostReason::BelowFloor { token, floor, is_from_database: true }
+    /// Interprets an error of [`FENCE`](Self::FENCE), whose `text` includes its causes. If the
+    /// database has rejected a token, marks that lease as lost and stops its renewals.
+    pub fn on_error(&self, sqlstate: Option<&str>, text: &str) -> SqlFailure {
+        let rejections = Rejection::find_all(text);
+        for Rejection { token, reason } in &rejections {
+            let found = self.leases.iter().find(|(lease, _)| lease.token.get() == *token);
+            if let Some((lease, reporter)) = found {
+                reporter.report_refusal(*reason);
+                return SqlFailure::Lost(lease.fenced_as.clone(), (*reason).into());
             }
-            "42883" | "3F000" => return SqlFailure::NotInstalled,
-            _ => return SqlFailure::Other,
-        };
-        // The first match counts, because a resource's name can contain such words too.
-        let matches = self.leases.iter().filter_map(|(lease, reporter)| {
-            let (before, after) = message.split_once(&format!("token {} of ", lease.token))?;
-            Some((before.len(), after, lease, reporter))
-        });
-        let Some((_, after, lease, reporter)) = matches.min_by_key(|found| found.0) else {
-            return SqlFailure::Other;
-        };
-        let after_name = after.strip_prefix(lease.fenced_as.as_str()).unwrap_or(after);
-        let mut numbers = after_name.split(|it: char| !it.is_ascii_digit());
-        let limit = numbers.find_map(|digits| digits.parse().ok()).unwrap_or_default();
-        let reason = reason(lease.token.get(), limit);
-        reporter.report_refusal(reason);
-        SqlFailure::Lost(reason.into())
+        }
+        match sqlstate {
+            Some("42883" | "3F000") => SqlFailure::NotInstalled,
+            // An older schema writes no tags.
+            Some("LH001" | "LH003") if rejections.is_empty() => SqlFailure::NotInstalled,
+            _ => SqlFailure::Other,
+        }
     }
 
-    /// Lists the live leases for the prune that is due. `prefixes` is the result of
-    /// [`FENCE`](Self::FENCE). After a failure, logs a warning and returns `None`, because the
-    /// fence has succeeded. Cancel safe.
-    pub async fn list(&self, prefixes: &str) -> Option<SqlPrune> {
-        let Some(prefixes) = parse_strings(prefixes) else {
-            tracing::warn!("the marks were not pruned: {prefixes:?} is no JSON array of prefixes");
-            return None;
-        };
+    /// Parses the result of [`FENCE`](Self::FENCE). A prune is due unless the list is empty. `None`
+    /// if the text cannot be that result.
+    pub fn prefixes(result: &str) -> Option<Vec<String>> {
+        parse_strings(result)
+    }
+
+    /// Lists the live leases under the first of the `prefixes` that this client may inspect, and
+    /// returns the argument of [`PRUNE`](Self::PRUNE). After a failure, logs a warning and returns
+    /// `None`, because the fence has succeeded. Cancel safe.
+    pub async fn list(&self, prefixes: Vec<String>) -> Option<String> {
         let quarters = self.leases.iter().map(|(lease, _)| lease.ttl / 4);
         let timeout = quarters.fold(LISTING_TIMEOUT_MAX, Duration::min);
         let runtime = &self.client.config().runtime;
@@ -133,7 +132,7 @@ impl SqlFence {
         let mut prefixes = prefixes.into_iter().peekable();
         while let Some(prefix) = prefixes.next() {
             let cause = match runtime.timeout_at(deadline, self.client.list(&prefix)).await {
-                Some(Ok(listing)) => return Some(SqlPrune { prefix, live: live_tokens(&listing) }),
+                Some(Ok(listing)) => return Some(prune_argument(&prefix, &listing)),
                 Some(Err(Error::Denied(denial @ AccessRefusal::NotAllowed { .. }))) => {
                     if prefixes.peek().is_some() {
                         continue;
@@ -150,10 +149,12 @@ impl SqlFence {
     }
 }
 
-fn live_tokens(listing: &Listing) -> String {
+/// `held` has the oldest token of each held resource.
+fn prune_argument(prefix: &str, listing: &Listing) -> String {
     let members = listing.resources.iter().filter_map(|status| {
         let ClaimState::Held { token } = status.lease.as_ref()?.state else { return None };
         Some(format!("{}:{token}", Quoted(status.resource.as_str())))
     });
-    format!("{{{}}}", Vec::from_iter(members).join(","))
+    let held = Vec::from_iter(members).join(",");
+    format!(r#"{{"prefix":{},"held":{{{held}}}}}"#, Quoted(prefix))
 }

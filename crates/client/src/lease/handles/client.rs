@@ -33,6 +33,7 @@ pub struct Client {
 
 #[derive(Debug)]
 struct Inner {
+    id: OnceLock<u128>,
     identity: Arc<Identity>,
     monitor: Arc<Monitor>,
     session: OnceLock<SessionHandle>,
@@ -62,6 +63,7 @@ impl Client {
     pub fn new(config: ClientConfig) -> Result<Self, BadField> {
         let config = CheckedConfig::try_from(config)?;
         let inner = Inner {
+            id: OnceLock::new(),
             identity: Arc::new(Identity::new(config.clone())),
             monitor: Arc::new(Monitor::new(Arc::clone(&config.clock))),
             session: OnceLock::new(),
@@ -145,6 +147,11 @@ impl Client {
 
     pub(crate) fn config(&self) -> &CheckedConfig {
         &self.inner.retrier.config
+    }
+
+    /// A random number that tells this client from all others.
+    pub(crate) fn id(&self) -> u128 {
+        *self.inner.id.get_or_init(|| u128::from_le_bytes(self.config().random.draw()))
     }
 
     pub(crate) fn monitor(&self) -> &Monitor {

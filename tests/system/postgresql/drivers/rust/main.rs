@@ -4,8 +4,10 @@ use std::error::Error as StdError;
 use std::time::Duration;
 use std::{env, io};
 
+use futures_util::future::BoxFuture;
 use leasehold_client::internal::with_causes;
 use leasehold_client::{AcquireBuilder, Client, Error, LeaseGuard, LeaseSet, TransactionError};
+use tokio_postgres::types::Type;
 use tokio_postgres::{NoTls, SimpleQueryMessage, Transaction};
 
 /// The value of an answer, which is empty for most commands.
@@ -37,6 +39,8 @@ enum Held {
 struct Leases {
     client: Client,
     held: Option<Held>,
+    /// Whether `fence` calls `fence_with`.
+    uses_function: bool,
 }
 
 impl Leases {
@@ -49,6 +53,7 @@ impl Leases {
             (["sql", ..], _, Some(transaction)) => {
                 return Ok(first_value(&transaction.simple_query(&line["sql\t".len()..]).await?));
             }
+            (["fence"], Some(held), Some(it)) if self.uses_function => held.fence_with(it).await?,
             (["fence"], Some(Held::One(lease)), Some(it)) => lease.fence(it).await?,
             (["fence"], Some(Held::Set(set)), Some(it)) => set.fence(it).await?,
             (["fence" | "sql", ..], _, None) => return Err(misuse("not a transaction")),
@@ -84,11 +89,28 @@ impl Held {
         }
     }
 
+    async fn fence_with(&self, mut transaction: &Transaction<'_>) -> Result<(), TransactionError> {
+        match self {
+            Self::One(lease) => lease.fence_with(&mut transaction, query).await,
+            Self::Set(set) => set.fence_with(&mut transaction, query).await,
+        }
+    }
+
     /// Keeps the guards, because a test can use a lease after its release.
     async fn end(&self, work_stopped: bool) -> Result<(), Error> {
         let endings = self.leases().iter().map(|lease| lease.end(work_stopped));
         futures_util::future::join_all(endings).await.into_iter().collect()
     }
+}
+
+fn query<'a>(
+    transaction: &'a mut &Transaction<'_>,
+    statement: &'static str,
+    argument: String,
+) -> BoxFuture<'a, Result<String, tokio_postgres::Error>> {
+    Box::pin(async move {
+        transaction.query_typed_one(statement, &[(&argument, Type::TEXT)]).await?.try_get(0)
+    })
 }
 
 fn with_options<T>(builder: AcquireBuilder<T>, ttl: Duration, kind: &str) -> AcquireBuilder<T> {
@@ -156,12 +178,13 @@ impl Database {
 #[tokio::main(worker_threads = 1)]
 async fn main() -> Result<(), Box<dyn StdError>> {
     tracing_subscriber::fmt().with_ansi(false).with_writer(io::stderr).init();
-    let [_, _, host, port, user] = &Vec::from_iter(env::args())[..] else {
-        return Err("usage: fence-driver tokio-postgres HOST PORT USER".into());
+    let [_, variant, host, port, user] = &Vec::from_iter(env::args())[..] else {
+        return Err("usage: fence-driver tokio-postgres|rust-function HOST PORT USER".into());
     };
     let settings = format!("host={host} port={port} user={user} dbname=postgres");
     let mut database = Database { settings, connection: None };
-    let mut leases = Leases { client: Client::from_env()?, held: None };
+    let uses_function = variant == "rust-function";
+    let mut leases = Leases { client: Client::from_env()?, held: None, uses_function };
     while let Some(line) = next_line() {
         reply(match line.as_str() {
             "begin" => database.run_transaction(&mut leases).await,
