@@ -2,6 +2,7 @@ package leasehold
 
 import (
 	"context"
+	"crypto/rand"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -20,6 +21,7 @@ const (
 // A Client acquires leases from one cluster, and renews them in the background. It is safe for concurrent use, and one
 // Client is enough for thousands of leases.
 type Client struct {
+	id      string // lets the SQL fence tell apart the holders of a shared token
 	config  Config
 	cluster *cluster
 	batcher batcher
@@ -60,6 +62,7 @@ func New(config Config) (*Client, error) {
 		return nil, err
 	}
 	c := &Client{
+		id:     rand.Text(),
 		config: config, cluster: cluster, wake: make(chan struct{}, 1), cancels: make(semaphore, cancelsMax), gets: make(semaphore, getsMax),
 		feeds:  feeds{byResource: map[string]*feed{}},
 		leases: map[*Lease]struct{}{}, resources: map[string]*resourceRecord{}, visitAt: clock.Now().Add(never),

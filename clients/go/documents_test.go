@@ -83,7 +83,8 @@ func TestReadmeTestsPassAndDetectMissingFencing(t *testing.T) {
 	files := map[string]string{"metrics_test.go": metricsTest}
 	for _, block := range blocks(t, "README.md", "go")[1:] {
 		name, _, _ := strings.Cut(strings.TrimPrefix(block, "// "), "\n")
-		if name != "pay.go" { // It needs PostgreSQL, so tests/system/postgresql/libraries/test_guides.py runs it.
+		// pay.go and the lines for FenceFunc need PostgreSQL and its drivers. See tests/system/postgresql.
+		if strings.HasSuffix(name, ".go") && name != "pay.go" {
 			files[name] = block
 		}
 	}

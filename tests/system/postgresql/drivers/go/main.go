@@ -7,7 +7,6 @@ package main
 import (
 	"bufio"
 	"context"
-	"database/sql"
 	"errors"
 	"fmt"
 	"log"
@@ -17,24 +16,12 @@ import (
 	"time"
 
 	leasehold "example.com/leasehold/clients/go"
-	_ "github.com/jackc/pgx/v4/stdlib"
-	_ "github.com/lib/pq"
 )
-
-// A variant is a driver of database/sql.
-type variant struct {
-	name           string
-	pooledSettings string // for POOLED=1
-}
-
-var variants = map[string]variant{
-	"lib-pq": {name: "postgres"},
-	"pgx":    {name: "pgx", pooledSettings: "statement_cache_mode=describe"},
-}
 
 // held is a lease or a set.
 type held interface {
 	Fence(context.Context, leasehold.Transaction) error
+	FenceFunc(context.Context, leasehold.StatementRunner) error
 	Check() error
 	Release(context.Context) error
 	Abandon(context.Context) error
@@ -42,21 +29,16 @@ type held interface {
 
 type driver struct {
 	client   *leasehold.Client
-	database *sql.DB
+	database variant
 	held     held
-	tx       *sql.Tx
 }
 
 func main() {
 	if len(os.Args) != 5 {
 		log.Fatal("usage: run VARIANT HOST PORT USER")
 	}
-	chosen := variants[os.Args[1]]
 	settings := fmt.Sprintf("host=%s port=%s user=%s dbname=postgres sslmode=disable", os.Args[2], os.Args[3], os.Args[4])
-	if os.Getenv("POOLED") == "1" {
-		settings += " " + chosen.pooledSettings
-	}
-	database, err := sql.Open(chosen.name, settings)
+	database, err := openVariant(os.Args[1], settings, os.Getenv("POOLED") == "1")
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -89,31 +71,17 @@ func answer(value string, err error) string {
 }
 
 func (d *driver) obey(ctx context.Context, command, arguments string) (value string, err error) {
-	tx := d.tx
-	if tx == nil && (command == "fence" || command == "sql") {
-		return "", errors.New("not a transaction")
-	}
 	switch command {
 	case "acquire":
 		return d.acquire(ctx, strings.Split(arguments, "\t"))
 	case "begin":
-		d.tx, err = d.database.BeginTx(ctx, nil)
-		return "", err
+		return "", d.database.begin(ctx)
 	case "fence":
-		return "", d.held.Fence(ctx, tx)
+		return "", d.database.fence(ctx, d.held)
 	case "sql":
-		var first sql.NullString
-		if err := tx.QueryRowContext(ctx, arguments).Scan(&first); !errors.Is(err, sql.ErrNoRows) {
-			return first.String, err
-		}
-		return "", nil
+		return d.database.query(ctx, arguments)
 	case "commit", "rollback":
-		if d.tx = nil; tx == nil {
-			return "", nil
-		} else if command == "commit" {
-			return "", tx.Commit()
-		}
-		return "", tx.Rollback()
+		return "", d.database.end(ctx, command == "commit")
 	case "check":
 		return "", d.held.Check()
 	case "release":
