@@ -1,8 +1,9 @@
-"""Runs `lease.fence` with Spring's transactions, HikariCP and pgjdbc's autosave, against a real PostgreSQL.
+"""Runs `lease.fence` with Spring's transactions, JPA, HikariCP and pgjdbc's autosave, against a real PostgreSQL.
 
 Needs `tests/install java postgresql` and `clients/java/test build`.
 """
 
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -17,14 +18,18 @@ from servers import Server, install
 
 GUIDE = "../clients/java/README.md"
 NAMES = ["spring3-jdbc", "spring3-transaction", "HikariCP", "slf4j-api", "slf4j-nop", "postgresql", "junit-jupiter-api", "opentest4j"]
+JPA = ["eclipselink", "eclipselink-jpa-2.1-spec", "org.eclipse.persistence.jpa.jpql"]
 
 
 @pytest.fixture(scope="module")
 def classpath(module_directory):
-    jars = [*library(), *SPRING, *(JARS / f"{name}.jar" for name in [*NAMES, "junit-platform-commons"])]
-    examples = [module_directory / "PaymentService.java", module_directory / "Hello.java"]
+    jars = [*library(), *SPRING, *(JARS / f"{name}.jar" for name in [*NAMES, *JPA, "junit-platform-commons"])]
+    examples = [module_directory / f"{name}.java" for name in ("PaymentService", "JpaPayments", "Hello")]
     for example in examples:
-        example.write_text(block(GUIDE, f"// {example.name}"))
+        # Debian's JPA has the older package name.
+        example.write_text(block(GUIDE, f"// {example.name}").replace("jakarta.persistence", "javax.persistence"))
+    (module_directory / "META-INF").mkdir()
+    shutil.copy(Path(__file__).parent / "jdbc/persistence.xml", module_directory / "META-INF")
     run(
         "javac",
         "-Xlint:all,-classfile,-path",
@@ -73,13 +78,18 @@ def test_no_update_is_lost_when_spring_commits_after_the_release(classpath, clus
         cluster.run("lock", "account/7", "--", "true")
         application.stdin.write(b"\n")
         wait_for(lambda: len(waiting()) == 2, "the second payment to wait for the first", application)
+        assert any("fence_leases" in query for query in waiting()), waiting()
 
     wait_for(lambda: application.output().count("paid\n") == 2, "both payments", application)
     assert database.sql("select balance from accounts") == [(200,)]
 
 
-def test_the_fence_works_with_hikari_and_autosave(classpath, cluster, database):
-    database.sql("select leasehold.protect('accounts')")
+def test_the_jpa_example_loses_no_update_if_its_entity_was_loaded_before_the_fence(classpath, cluster, database):
+    run(*java("StaleEntity", classpath), env=environment(cluster, database), timeout=TIMEOUT)
+    assert database.sql("select balance from accounts") == [(11,)]
+
+
+def test_with_hikari_and_autosave_only_a_transaction_whose_fence_has_succeeded_commits(classpath, cluster, database):
     run(*java("Pooled", classpath), env=environment(cluster, database), timeout=TIMEOUT)
     assert database.sql("select balance from accounts") == [(1,)]
 

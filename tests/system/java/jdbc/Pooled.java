@@ -1,6 +1,7 @@
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertNotEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import com.zaxxer.hikari.HikariDataSource;
 import java.sql.Connection;
@@ -12,6 +13,9 @@ import java.time.Duration;
 import leasehold.client.Lease;
 import leasehold.client.LeaseLostException;
 import leasehold.client.Leasehold;
+import org.springframework.dao.DataAccessException;
+import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.jdbc.datasource.SingleConnectionDataSource;
 
 /** Fences the only connection of a HikariCP pool, with pgjdbc's option autosave. */
 public class Pooled {
@@ -31,7 +35,10 @@ public class Pooled {
   public static void main(String[] arguments) throws Exception {
     var test = new Pooled();
     test.theFenceOutlastsAFailedStatement();
-    test.aRefusalKeepsTheConnectionAndAllowsNoProtectedWrite();
+    test.aRejectionEndsTheConnectionWhoseTransactionHasSurvived();
+    test.aFailedFenceWithAFunctionFailsTheCommitAndKeepsTheConnection();
+    test.withoutAutosaveAFailedFenceKeepsTheConnection();
+    test.aFunctionUnderAutocommitIsRejectedAndKeepsTheConnection();
     test.thePoolReplacesTheConnectionOfAPausedHolder();
   }
 
@@ -45,18 +52,59 @@ public class Pooled {
     }
   }
 
-  void aRefusalKeepsTheConnectionAndAllowsNoProtectedWrite() throws SQLException {
+  void aRejectionEndsTheConnectionWhoseTransactionHasSurvived() throws SQLException {
     String session = session();
-    try (Connection connection = pool.getConnection()) {
-      query(connection, "select leasehold.fence('b', " + (1L << 62) + ")");
-      connection.commit();
-      Lease lease = client.request("b").acquire();
-      var loss = assertThrows(LeaseLostException.class, () -> lease.fence(connection));
-      assertEquals("STALE_TOKEN", loss.reason());
-      assertEquals("1", query(connection, "select 1"), "autosave keeps the transaction open");
-      assertThrows(SQLException.class, () -> query(connection, ADD));
+    Lease lease = staleLease("b");
+    Connection connection = pool.getConnection();
+    query(connection, ADD);
+    var loss = assertThrows(LeaseLostException.class, () -> lease.fence(connection));
+    assertEquals("STALE_TOKEN", loss.reason());
+    assertThrows(
+        SQLException.class,
+        () -> {
+          try (connection) {
+            connection.commit();
+          }
+        });
+    assertNotEquals(session, session());
+  }
+
+  void aFailedFenceWithAFunctionFailsTheCommitAndKeepsTheConnection() throws SQLException {
+    String session = session();
+    Lease lease = staleLease("d");
+    // The database rejects the first fence. At the second one, the library knows of the loss.
+    for (int attempt = 0; attempt < 2; attempt++) {
+      try (Connection connection = pool.getConnection()) {
+        assertThrows(LeaseLostException.class, () -> fenceWithSpring(lease, connection));
+        query(connection, ADD);
+        var error = assertThrows(SQLException.class, connection::commit);
+        assertTrue(error.getMessage().contains("the fence has failed"), error.getMessage());
+      }
     }
     assertEquals(session, session());
+  }
+
+  void withoutAutosaveAFailedFenceKeepsTheConnection() throws SQLException {
+    Lease lease = client.request("e").acquire();
+    lease.release();
+    try (Connection connection = DriverManager.getConnection(URL)) {
+      connection.setAutoCommit(false);
+      Thread.currentThread().interrupt();
+      assertThrows(LeaseLostException.class, () -> lease.fence(connection));
+      assertTrue(Thread.interrupted());
+      var error = assertThrows(SQLException.class, () -> query(connection, ADD));
+      assertEquals("25P02", error.getSQLState());
+      connection.rollback();
+      assertEquals("1", query(connection, "select 1"));
+    }
+  }
+
+  void aFunctionUnderAutocommitIsRejectedAndKeepsTheConnection() throws SQLException {
+    Lease lease = client.request("f").acquire();
+    var error = assertThrows(DataAccessException.class, () -> fenceWithSpring(lease, admin));
+    assertEquals("LH005", ((SQLException) error.getCause()).getSQLState());
+    assertEquals("0", query(admin, "select count(*) from pg_cursors where is_holdable"));
+    lease.check();
   }
 
   void thePoolReplacesTheConnectionOfAPausedHolder() throws Exception {
@@ -75,6 +123,21 @@ public class Pooled {
           }
         });
     assertNotEquals(session, session());
+  }
+
+  private Lease staleLease(String resource) throws SQLException {
+    Lease lease = client.request(resource).acquire();
+    try (Connection successor = DriverManager.getConnection(URL)) {
+      successor.setAutoCommit(false);
+      query(successor, "select leasehold.fence('%s', %s)".formatted(resource, lease.token() + 1));
+      successor.commit();
+    }
+    return lease;
+  }
+
+  private static void fenceWithSpring(Lease lease, Connection connection) {
+    var jdbc = new JdbcTemplate(new SingleConnectionDataSource(connection, true));
+    lease.fence((sql, argument) -> jdbc.queryForObject(sql, String.class, argument));
   }
 
   private String session() throws SQLException {

@@ -6,6 +6,7 @@ import java.io.InputStreamReader;
 import java.io.PrintStream;
 import java.sql.Connection;
 import java.sql.DriverManager;
+import java.sql.PreparedStatement;
 import java.sql.ResultSet;
 import java.sql.SQLException;
 import java.sql.Statement;
@@ -21,13 +22,24 @@ import leasehold.client.LeaseholdException;
 
 /** Runs the commands of test_libraries.py with the Java library and pgjdbc. */
 public class JdbcDriver {
+  /** Like the exception of a framework, it is unchecked and does not quote its cause. */
+  private static class FrameworkException extends RuntimeException {
+    private static final long serialVersionUID = 1;
+
+    FrameworkException(SQLException cause) {
+      super("could not execute the query", cause);
+    }
+  }
+
   private final Leasehold client = Leasehold.fromEnv();
   private final String url;
+  private final boolean usesFunction;
   private Connection connection;
   private LeaseSet set;
 
-  JdbcDriver(String url) {
+  JdbcDriver(String url, boolean usesFunction) {
     this.url = url;
+    this.usesFunction = usesFunction;
   }
 
   public static void main(String[] arguments) throws IOException {
@@ -35,7 +47,9 @@ public class JdbcDriver {
         "jdbc:postgresql://%s:%s/postgres?sslmode=disable&user=%s"
             .formatted(arguments[1], arguments[2], arguments[3]);
     boolean isPooled = "1".equals(System.getenv("POOLED"));
-    var driver = new JdbcDriver(url + (isPooled ? "&prepareThreshold=0" : ""));
+    var driver =
+        new JdbcDriver(
+            url + (isPooled ? "&prepareThreshold=0" : ""), arguments[0].equals("jdbc-function"));
     var input = new BufferedReader(new InputStreamReader(System.in, UTF_8));
     var output = new PrintStream(System.out, true, UTF_8);
     for (String line; (line = input.readLine()) != null; ) {
@@ -50,10 +64,16 @@ public class JdbcDriver {
     } catch (LeaseLostException e) {
       return "lost\t" + e.getMessage();
     } catch (SQLException e) {
-      return "error\t" + Objects.toString(e.getSQLState(), "-") + "\t" + e.getMessage();
+      return describe(e);
+    } catch (FrameworkException e) {
+      return describe((SQLException) e.getCause());
     } catch (RuntimeException e) {
       return "error\t-\t" + e;
     }
+  }
+
+  private static String describe(SQLException error) {
+    return "error\t" + Objects.toString(error.getSQLState(), "-") + "\t" + error.getMessage();
   }
 
   private String execute(List<String> fields) throws SQLException {
@@ -108,10 +128,25 @@ public class JdbcDriver {
 
   private void fence() throws SQLException {
     List<Lease> leases = set.leases();
-    if (leases.size() == 1) {
+    if (usesFunction && leases.size() == 1) {
+      leases.get(0).fence(this::runAsFramework);
+    } else if (usesFunction) {
+      set.fence(this::runAsFramework);
+    } else if (leases.size() == 1) {
       leases.get(0).fence(connection());
     } else {
       set.fence(connection());
+    }
+  }
+
+  private String runAsFramework(String sql, String argument) {
+    try (PreparedStatement statement = connection().prepareStatement(sql)) {
+      statement.setString(1, argument);
+      ResultSet rows = statement.executeQuery();
+      rows.next();
+      return rows.getString(1);
+    } catch (SQLException e) {
+      throw new FrameworkException(e);
     }
   }
 

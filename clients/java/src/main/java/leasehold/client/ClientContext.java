@@ -2,6 +2,7 @@ package leasehold.client;
 
 import java.util.List;
 import java.util.Set;
+import java.util.UUID;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicLong;
@@ -11,6 +12,9 @@ import leasehold.client.Identity.Purpose;
 
 /** The state that all leases and calls of one client share, and the steps that close it. */
 final class ClientContext {
+  /** Lets the SQL fence tell apart the holders of a shared token. */
+  final String id = UUID.randomUUID().toString();
+
   final Cluster cluster;
   final Canceller canceller;
   final Renewer renewer;

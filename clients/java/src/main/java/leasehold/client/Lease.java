@@ -96,16 +96,39 @@ public final class Lease implements AutoCloseable {
    * earlier holder. From then on, PostgreSQL ends the session if it is idle in this transaction for
    * the lease's ttl.
    *
-   * <p>After any exception, roll the transaction back. This method never ends the transaction, and
-   * it works on an interrupted thread too.
+   * <p>If the fence fails for any reason, it aborts the transaction, so that a program that catches
+   * the exception cannot commit. If the transaction survives that, as with pgjdbc's {@code
+   * autosave=always}, it closes the connection. This method works on an interrupted thread too.
    *
-   * @throws LeaseLostException if the lease is over, or the database refuses its token
+   * @throws LeaseLostException if the lease is over, ends while the fence waits, or the database
+   *     rejects its token
    * @throws IllegalStateException if the connection is in autocommit mode
    * @throws LeaseholdException with the reason {@code FENCE_NOT_INSTALLED}
    * @throws SQLException for all other errors of the driver, such as a serialization failure
    */
   public void fence(Connection connection) throws SQLException {
     SqlFence.fence(List.of(this), connection);
+  }
+
+  /**
+   * Like {@link #fence(Connection)}, for any framework. It calls the function for each statement.
+   * With Spring's {@code JdbcTemplate}:
+   *
+   * <pre>{@code
+   * lease.fence((sql, argument) -> jdbc.queryForObject(sql, String.class, argument));
+   * }</pre>
+   *
+   * <p>The database rejects a call outside a transaction with the SQLSTATE {@code LH005}. If the
+   * transaction survives the abort after a failed fence, its commit fails.
+   *
+   * @throws LeaseLostException if the lease is over, ends while the fence waits, or the database
+   *     rejects its token
+   * @throws IllegalArgumentException if the function does not return the statement's result
+   * @throws LeaseholdException with the reason {@code FENCE_NOT_INSTALLED}
+   * @throws E for all other errors of the function, such as a serialization failure
+   */
+  public <E extends Exception> void fence(StatementRunner<E> runner) throws E {
+    SqlFence.fence(List.of(this), runner);
   }
 
   /** Returns how long the lease stays valid without a further renewal, or zero if it is over. */

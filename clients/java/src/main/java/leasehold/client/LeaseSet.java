@@ -42,9 +42,14 @@ public final class LeaseSet implements AutoCloseable {
     leases.forEach(Lease::check);
   }
 
-  /** Like {@link Lease#fence}, for all leases in one statement. */
+  /** Like {@link Lease#fence(Connection)}, for all leases in one statement. */
   public void fence(Connection connection) throws SQLException {
     SqlFence.fence(leases, connection);
+  }
+
+  /** Like {@link Lease#fence(StatementRunner)}, for all leases in one statement. */
+  public <E extends Exception> void fence(StatementRunner<E> runner) throws E {
+    SqlFence.fence(leases, runner);
   }
 
   /** Returns whether {@link Lease#shouldStop} is true for any lease. */
