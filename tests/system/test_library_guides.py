@@ -26,7 +26,7 @@ POM = (ROOT / "clients/java/pom.xml").read_text()
 def save_examples(guide, language, directory_of):
     """Saves each example under the name in its first line."""
     for code in blocks(guide, language):
-        if "org.springframework" in code:
+        if "org.springframework" in code or "jakarta.persistence" in code:
             continue  # tests/system/java/test_jdbc.py runs it.
         name = code.split()[1]
         directory_of(name).mkdir(parents=True, exist_ok=True)
@@ -140,10 +140,10 @@ def variables(database, directory):
 
 def test_the_fenced_transaction_commits_and_is_refused_after_a_larger_token(example, database, variables):
     run(*example("payments"), env=variables)
-    database.sql("begin", f"select leasehold.fence('account/7', {1 << 62})", "commit")
+    [(later,)] = database.sql("update leasehold.mark set token = 2 * token returning token")
     late = attempt(*example("payments"), env=variables)
-    assert late.returncode and re.search(f"LeaseLost(Error|Exception): .*{1 << 62}", late.stderr), late.stderr
-    assert re.search(r"Caused by: org.postgresql|\[cause\]: error: token", late.stderr), late.stderr
+    assert late.returncode and re.search(f"LeaseLost(Error|Exception): .*{later}", late.stderr), late.stderr
+    assert re.search(r"Caused by: org.postgresql|\[cause\]: error: stale fencing token", late.stderr), late.stderr
     assert database.sql("select balance from accounts") == [(100,)]
 
 

@@ -1,3 +1,4 @@
+import { randomUUID } from "node:crypto";
 import { Call, type CallOptions, callWhenReady, orThrow } from "./call.js";
 import type { Cancellation, CancelRequest, CancelTarget } from "./cancellation.js";
 import { Pauses } from "./clock.js";
@@ -14,6 +15,8 @@ type ReadOptions = { deadline?: Deadline; previous?: Endpoint; waits?: boolean; 
 
 /** The state that all leases and calls of one client share. */
 export class Context {
+  /** Lets the SQL fence tell apart the holders of a shared token. */
+  readonly id = randomUUID();
   readonly cluster: Cluster;
   readonly leftovers: Leftovers;
   readonly pauses = new Pauses();

@@ -7,7 +7,7 @@
 export { Client, type Stats } from "./client.js";
 export type { ClientConfig, Logger } from "./config.js";
 export { HeldError, LeaseholdError, LeaseLostError, UnavailableError, VersionMismatchError } from "./errors.js";
-export type { PostgresClient } from "./fence.js";
+export type { PostgresClient, StatementRunner } from "./fence.js";
 export { type Grant, grantFromEnv } from "./grant.js";
 export { Lease, LeaseSet } from "./lease.js";
 export type { ResourceStatus } from "./list.js";

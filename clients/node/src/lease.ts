@@ -5,7 +5,7 @@ import type { Claim, Ending } from "./claim.js";
 import { now } from "./clock.js";
 import { Deadline } from "./deadline.js";
 import { LeaseLostError } from "./errors.js";
-import { fence, type PostgresClient } from "./fence.js";
+import { fence, type PostgresClient, type StatementRunner } from "./fence.js";
 import type { Grant } from "./grant.js";
 import { toError } from "./wire.js";
 
@@ -124,19 +124,27 @@ export class Lease implements AsyncDisposable {
   }
 
   /**
-   * Fences the PostgreSQL transaction of a node-pg client, in one round trip. Call it after "begin", before the
-   * transaction reads or writes the resource's data. It waits for the open transaction of an earlier holder. After any
-   * error, roll the transaction back.
+   * Fences a PostgreSQL transaction, in one round trip. Call it after "begin", before the transaction reads or writes
+   * the resource's data. It waits for the open transaction of an earlier holder. `database` is a client of node-pg, or a
+   * function that runs one statement with any other driver. With Prisma:
    *
-   * From then on, PostgreSQL ends the session if it is idle in this transaction for the lease's ttl. The client's next
-   * query then fails. The library logs the client's "error" event, so that the event does not end the process.
+   * ```js
+   * await lease.fence((sql, argument) => tx.$queryRawUnsafe(sql, argument));
+   * ```
    *
-   * @throws LeaseLostError if the lease is over, or the database refuses its token
-   * @throws LeaseholdError with the reason `BAD_FIELD` for a `Pool`, or `FENCE_NOT_INSTALLED`
-   * @throws the other errors of node-pg, such as a serialization failure, or the code `LH005` without a transaction
+   * If the fence fails for any reason, it aborts the transaction, so that a program that catches the error cannot
+   * commit. If a client of node-pg does not confirm the abort within 5 s, the fence closes it.
+   *
+   * After the fence, PostgreSQL ends the session if it is idle in this transaction for the lease's ttl. The next query
+   * then fails. The library logs the "error" event of a node-pg client, so that the event does not end the process.
+   *
+   * @throws LeaseLostError if the lease is over, ends while the fence waits, or the database rejects its token
+   * @throws LeaseholdError with the reason `FENCE_NOT_INSTALLED`, or `BAD_FIELD` for a `Pool` and for a function that does
+   * not return the statement's result
+   * @throws the other errors of the driver, such as a serialization failure, or the SQLSTATE `LH005` without a transaction
    */
-  fence(client: PostgresClient): Promise<void> {
-    return fence([this.#claim], client);
+  fence(database: PostgresClient | StatementRunner): Promise<void> {
+    return fence([this.#claim], database);
   }
 
   /** Returns for how many milliseconds the lease stays valid without a further renewal, or 0 if it is over. */
@@ -235,8 +243,8 @@ export class LeaseSet implements AsyncDisposable {
   }
 
   /** Like {@link Lease.fence}, for all leases in one statement. */
-  fence(client: PostgresClient): Promise<void> {
-    return fence(this.#claims, client);
+  fence(database: PostgresClient | StatementRunner): Promise<void> {
+    return fence(this.#claims, database);
   }
 
   /** Releases all leases. If one has had a stop notice or was lost, the history says "abandoned" for all. */

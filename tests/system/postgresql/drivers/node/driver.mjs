@@ -5,15 +5,17 @@ import { createInterface } from "node:readline";
 import { Client, LeaseLostError } from "../../../../../clients/node/dist/index.js";
 
 const pg = createRequire(import.meta.url)("pg"); // Only `require` reads NODE_PATH.
-const [, host, port, user] = process.argv.slice(2);
+const [variant, host, port, user] = process.argv.slice(2);
+const usesFunction = variant === "node-function";
 const client = new Client();
 let held;
 let db;
 
-/** The connection has no listener for "error", because the fence must keep the process alive. */
+/** A client that the fence gets has no listener for "error", because the fence must keep the process alive. */
 async function connection() {
   if (!db) {
     const opened = new pg.Client({ host, port, user, database: "postgres" });
+    if (usesFunction) opened.on("error", (error) => console.error(`the connection has ended: ${error}`));
     await opened.connect();
     db = opened;
   }
@@ -23,6 +25,16 @@ async function connection() {
 async function query(text) {
   const result = await (await connection()).query({ text, rowMode: "array", types: { getTypeParser: () => String } });
   return result.rows[0]?.[0] ?? undefined;
+}
+
+/** Returns an array of rows and wraps errors, as `$queryRawUnsafe` of Prisma does. */
+async function runAsPrisma(sql, argument) {
+  try {
+    return (await (await connection()).query(sql, [argument])).rows;
+  } catch ({ code, message }) {
+    const wrapper = new Error(`Raw query failed. Code: \`${code}\`. Message: \`${message}\``);
+    throw Object.assign(wrapper, { code: "P2010", meta: { code, message } });
+  }
 }
 
 const commands = {
@@ -42,7 +54,7 @@ const commands = {
       await query("begin");
     }
   },
-  fence: async () => held.fence(await connection()),
+  fence: async () => held.fence(usesFunction ? runAsPrisma : await connection()),
   sql: query,
   commit: () => query("commit"),
   rollback: () => query("rollback"),
@@ -57,7 +69,8 @@ for await (const line of createInterface({ input: process.stdin })) {
     const value = await commands[command](...fields);
     answer = value === undefined ? ["ok"] : ["ok", value];
   } catch (error) {
-    const state = /^[0-9A-Z]{5}$/.test(error.code) && !error.errno ? error.code : "-";
+    const { code } = error.meta ?? error;
+    const state = /^[0-9A-Z]{5}$/.test(code) && code !== "EPIPE" ? code : "-";
     answer = error instanceof LeaseLostError ? ["lost", error.message] : ["error", state, error.message];
   }
   console.log(answer.join("\t").replaceAll("\n", " "));
