@@ -13,9 +13,9 @@ import sys
 from testkit import ROOT, free_port, markdown_table, run, run_script, temporary_directory
 
 sys.path.append(str(ROOT / "tests/system/postgresql"))
-from servers import Server, bin_directory, install
+from servers import Server, bin_directory, install, token_in
 
-TOKEN = 1 << 52
+TOKEN = token_in(hours=0)
 RESOURCES = {"1,000 resources": "random(1, 1000)", "a new resource each time": f"random(1, {TOKEN})"}
 LEASE = """'[{"resource": "account/' || :name || '", "token": """ + f"""{TOKEN}, "ttl_ms": 30000, "is_shared": false, "has_begun": true}}]'"""
 # The table and the fence. The ratios are relative to the first variant.

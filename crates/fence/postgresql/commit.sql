@@ -32,11 +32,13 @@ create or replace function leasehold.check_commit() returns trigger
 language plpgsql security definer set search_path = pg_catalog, pg_temp set enable_seqscan = off as $$
 begin
   delete from leasehold.commit_check where ctid = new.ctid;
-  if current_setting('leasehold.fenced', true) = pg_current_xact_id()::text and new.fenced_at is not null
-     and (new.fenced_at <> statement_timestamp() or current_setting('leasehold.changed', true) = pg_current_xact_id()::text) then
-    return null; -- The usual case: a writer whose transaction has outlived the statement of its fence, or has written.
+  if new.fenced_at <> statement_timestamp() and current_setting('leasehold.fenced', true) <> 'shared' then
+    return null; -- The usual case: a writer whose transaction has outlived the statement of its fence.
   elsif new.fenced_at = 'infinity' then
     return null;
+  elsif new.fenced_at is not null and current_setting('leasehold.fenced', true) = pg_current_xact_id()::text
+        and current_setting('leasehold.changed', true) = pg_current_xact_id()::text then
+    return null; -- A writer that has fenced and changed a protected table in one statement.
   elsif not leasehold.is_committing() then
     set constraints leasehold.check_commit deferred;
     insert into leasehold.commit_check values (new.fenced_at);

@@ -14,8 +14,9 @@ begin
     raise exception 'cannot fence %, because the fence must record its token, and %', resource,
       case when pg_is_in_recovery() then 'this server is a read-only standby' else 'this transaction is read-only' end
       using errcode = 'LH007', hint = 'Use a read-write transaction on the primary, even if you only read.';
-  elsif token - 86400 * 2 ^ 20 > greatest(pg_sequence_last_value('leasehold.floor'), pg_sequence_last_value('leasehold.highest_prefix_floor'),
-                                          pg_sequence_last_value('leasehold.prune_horizon'), 0) then
+  elsif token - 86400 * 2 ^ 20 > greatest(date_part('epoch', clock_timestamp()) * 2 ^ 20, pg_sequence_last_value('leasehold.floor'),
+                                          pg_sequence_last_value('leasehold.highest_prefix_floor'),
+                                          pg_sequence_last_value('leasehold.prune_horizon')) then
     raise exception 'token % of % is more than a day ahead of the clock of this database, so it is probably mistyped', token, resource
       using errcode = 'LH008', hint = 'If your cluster really issues such tokens, call leasehold.raise_floor with the token of a new lease.';
   end if;
@@ -33,7 +34,7 @@ end $$;
 --
 -- Each call takes two advisory locks. So `max_locks_per_transaction` limits a transaction to a few thousand resources.
 --
--- The usual path has few statements, because PL/pgSQL sets up each of them again in each transaction. The settings contain the id
+-- The usual path runs few expressions, because PL/pgSQL sets up each of them again in each transaction. The settings contain the id
 -- of their transaction, so that a value from an earlier one is ignored.
 create or replace function leasehold.fence(resource text, token bigint, sequence bigint default 0) returns boolean
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $$
@@ -41,6 +42,8 @@ language plpgsql security definer set search_path = pg_catalog, pg_temp as $$
 declare
   ttl text := nullif(current_setting('leasehold.ttl', true), ''); -- Only `fence_leases` sets it.
   is_new boolean; -- Null unless this call has raised the mark.
+  this text;
+  fenced text;
   mark_token bigint;
   mark_sequence bigint;
   floor bigint;
@@ -48,7 +51,7 @@ declare
   ignored text; -- `perform` would run a whole query.
 begin
   if (octet_length(resource) between 1 and 256 and sequence >= 0 and current_setting('transaction_read_only') = 'off'
-      and token between 1 and date_part('epoch', statement_timestamp()) * 2 ^ 20 + 86400 * 2 ^ 20) is not true then
+      and token > 0 and (token >> 20) - 86400 <= date_part('epoch', now())) is not true then
     perform leasehold.check_unusual_call(resource, token, sequence);
   end if;
   -- Otherwise a failover could lose the mark after the commit was acknowledged.
@@ -56,8 +59,11 @@ begin
     ignored := set_config('synchronous_commit', 'on', true);
   end if;
   -- A paused holder must not keep its locks. An hour or more counts as no limit, because a hosted service can default to a day.
-  ignored := case when (nullif(current_setting('idle_in_transaction_session_timeout'), '0')::interval < coalesce(ttl, '1h')::interval) is not true
-                  then set_config('idle_in_transaction_session_timeout', coalesce(ttl, '30s'), true) end;
+  if current_setting('idle_in_transaction_session_timeout') = '0' then
+    ignored := set_config('idle_in_transaction_session_timeout', coalesce(ttl, '30s'), true);
+  elsif current_setting('idle_in_transaction_session_timeout')::interval >= coalesce(ttl, '1h')::interval then
+    ignored := set_config('idle_in_transaction_session_timeout', coalesce(ttl, '30s'), true);
+  end if;
   -- The first lock shows the token to `wait_for_holder`. Stores test the second one, so that their group commits do not block on a
   -- transaction that is inserting the same mark.
   if pg_try_advisory_xact_lock_shared(token # hashtextextended(resource, 7300)) is null
@@ -98,14 +104,20 @@ begin
   end if;
 
   if is_new is not null then
-    if coalesce(current_setting('leasehold.fenced', true), '') not in (pg_current_xact_id()::text, 'shared') then
+    if is_new and ttl is not null then
+      -- A prime, so that each prefix gets its turn if the names alternate.
+      if nextval('leasehold.new_marks') % 1009 = 0 then
+        perform leasehold.begin_prune(resource, token);
+      end if;
+    end if;
+    this := pg_current_xact_id();
+    fenced := current_setting('leasehold.fenced', true);
+    if fenced = this then
+      return true;
+    elsif fenced is distinct from 'shared' then
       insert into leasehold.commit_check values (statement_timestamp());
     end if;
-    -- A prime, so that each prefix gets its turn if the names alternate.
-    if is_new and ttl is not null and nextval('leasehold.new_marks') % 1009 = 0 then
-      perform leasehold.begin_prune(resource, token);
-    end if;
-    return set_config('leasehold.fenced', pg_current_xact_id()::text, true) is not null;
+    return set_config('leasehold.fenced', this, true) is not null;
   end if;
 
   select m.token, m.sequence into strict mark_token, mark_sequence from leasehold.mark as m where m.resource = fence.resource;

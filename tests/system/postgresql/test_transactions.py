@@ -2,6 +2,7 @@
 
 import itertools
 import json
+import re
 from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
@@ -103,6 +104,14 @@ def test_a_serializable_read_is_no_write(database):
 def test_a_read_only_transaction_is_told_why_it_cannot_be_fenced(database, standby):
     assert "this transaction is read-only" in refused("LH007", lambda: database.sql("begin read only", FENCE))
     assert "standby" in refused("LH007", lambda: standby.fence("r", 10))
+
+
+def test_a_rejection_has_the_tag_and_also_the_words_that_the_libraries_of_0_2_0_look_for(database):
+    database.sql("select leasehold.raise_floor(7)")
+    database.fence("r", 10)
+    for code, token, limit in ("LH001", 9, 10), ("LH003", 6, 7):
+        said = refused(code, lambda: database.fence("r", token))
+        assert re.search(rf"token {token} of r\D+{limit}\b.* \[leasehold {code} token={token} limit={limit}\]\n", said), said
 
 
 def test_a_token_from_the_future_is_rejected_unless_the_floor_shows_that_the_cluster_is_ahead(database):
