@@ -1,13 +1,14 @@
 """Installing the fence changes nothing else: migrations, dumps and roles keep working."""
 
+import os
 import re
 from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
 import pytest
 
-from servers import Server, install, refused
-from testkit import LEASEHOLD, attempt, run
+from servers import Server, fence, install, recipe_statements, refused
+from testkit import LEASEHOLD, attempt, block, run
 
 SETTINGS = "select current_setting('search_path'), current_setting('lock_timeout'), current_setting('client_min_messages')"
 FIRST_VALUE = "insert into leasehold.value values ('r', 'key', 1, 1, 'secret')"
@@ -94,3 +95,24 @@ def test_in_a_database_without_private_tables_only_its_owner_can_read_the_values
     server.sql(FIRST_VALUE)
     assert dump(server, "app").returncode == 0
     refused("42501", lambda: server.sql("set role backup", "table leasehold.value"))
+
+
+def test_the_commands_of_the_guide_fix_data_refresh_staging_and_uninstall(server):
+    server.sql("create database staging owner app", "set role app; create table accounts as select -1 as balance")
+    install(server.url())
+    server.sql(*recipe_statements())
+    psql = lambda marker, url: run(server.programs / "psql", "--set=ON_ERROR_STOP=1", url, input=block("postgresql.md", marker, "sql"))
+    psql("-- fix.sql", server.url("app"))
+
+    staging = server.url("app", database="staging")
+    variables = os.environ | {"PRODUCTION_URL": server.url("app"), "STAGING_URL": staging, "PATH": f"{server.programs}:{os.environ['PATH']}"}
+    for token in 10, 20:
+        server.fence("r", token)
+        run("bash", "-o", "pipefail", "-c", block("postgresql.md", "# refresh.sh"), env=variables)
+        with psycopg.connect(staging, autocommit=True) as copy:
+            assert copy.execute("table accounts").fetchall() == [(0,)]
+            refused("LH001", lambda: fence(copy, "r", token - 1))
+            assert fence(copy, "r", token + 1)
+
+    psql("drop schema", server.url())
+    server.sql("set role app", "delete from accounts")
