@@ -88,7 +88,8 @@ def test_the_floors_around_ended_leases_do_not_accumulate(primary):
 @pytest.mark.parametrize("level", ["read committed", "serializable"])
 def test_one_new_mark_in_1009_prunes_at_its_commit(primary, accounts, pattern, prefixes, level):
     add_marks(primary, pattern, 300)
-    primary.sql("select setval('leasehold.new_marks', 1007), setval('leasehold.prune_horizon', 201)")
+    # An even round, because an odd one can add the prefix ''.
+    primary.sql("select setval('leasehold.new_marks', 2016), setval('leasehold.prune_horizon', 201)")
     with primary.connect("app") as app, primary.connect("app") as other:
         assert [fence_lease(other, pattern % name, 1000) for name in (300, "new")] == [None, None]
         other.commit()
