@@ -223,7 +223,8 @@ class _AsyncLeaseHandle(LeaseHandle, AsyncBlock):
 
         Args:
             connection: A connection of asyncpg or of its pool, an AsyncConnection or AsyncCursor of psycopg, or an
-                AsyncConnection, AsyncSession or async_scoped_session of SQLAlchemy.
+                AsyncConnection, AsyncSession or async_scoped_session of SQLAlchemy. For any other driver, pass an
+                async function that runs one statement, whose placeholder is `%s`.
         """
         # Not `async def`, because blocking code would never await the error for its blocking connection.
         coroutine = _fence.async_fence(self._natives, _drivers.async_query(connection))

@@ -269,17 +269,22 @@ class _BlockingLeaseHandle(LeaseHandle, Block):
         It waits for the open transaction of an earlier holder, for at most a ttl. The database ends this session if
         the transaction is then idle for longer than the ttl. docs/postgresql.md describes the set-up.
 
+        If the call fails, it aborts the transaction, which cannot commit even if you catch the error.
+
         Args:
             connection: A connection or cursor of psycopg, psycopg2 or Django, or a Connection, Session or
-                scoped_session of SQLAlchemy. A session is not flushed. If this call fails inside Django's `atomic`,
-                that block is rolled back, even if you catch the error.
+                scoped_session of SQLAlchemy. A session is not flushed, and the objects that it has loaded are expired.
+                For any other driver, pass a function of a statement and its one argument, whose placeholder is `%s`.
+                It must run the statement in your transaction, and return the only value of the result.
 
         Raises:
-            StaleToken: The database has refused the token. It is a `LeaseLost`.
-            LeaseLost: The client already knows that the lease is over. Nothing was sent. Roll the transaction back.
-            Error: The database lacks the fence. The reason is "FENCE_NOT_INSTALLED".
+            StaleToken: The database has rejected the token. It is a `LeaseLost`.
+            LeaseLost: The client knows that the lease is over, before or after the statement.
+            Error: The database lacks the fence, or has an older one. The reason is "FENCE_NOT_INSTALLED".
             TypeError: `connection` is something else, such as a pool, an engine or an async connection.
-            ValueError: The connection is in autocommit mode. With psycopg2, the database refuses that instead (LH005).
+            ValueError: The connection is in autocommit mode; with psycopg2 or a function, the database rejects that
+                instead (LH005). Or the session has modified or deleted objects, or sends reads and writes to
+                different engines. Or the function did not return the result of its statement.
             Exception: Any other error of the driver, unchanged, such as a serialization failure.
         """
         _fence.fence(self._natives, connection)

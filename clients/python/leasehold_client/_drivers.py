@@ -5,18 +5,21 @@ No driver is imported here. If the application passes a connection, it has alrea
 
 from __future__ import annotations
 
-import re
+import inspect
 import sys
 from collections.abc import Awaitable, Callable
-from functools import cache, partial
+from functools import partial
 from typing import Any
 
-# Runs a statement whose parameters are $1 and $2, and returns the only value of its result.
-Query = Callable[..., object]
-AsyncQuery = Callable[..., Awaitable[object]]
+# Runs a statement whose only parameter is $1, and returns the only value of its result.
+Query = Callable[[str, str], object]
+AsyncQuery = Callable[[str, str], Awaitable[object]]
 
-_BLOCKING = "a connection or cursor of psycopg, psycopg2 or Django, or a Connection or Session of SQLAlchemy"
-_ASYNC = "a connection of asyncpg, an AsyncConnection or AsyncCursor of psycopg, or an AsyncConnection or AsyncSession of SQLAlchemy"
+_BLOCKING = "a connection or cursor of psycopg, psycopg2 or Django, a Connection or Session of SQLAlchemy, or a function that runs a statement"
+_ASYNC = (
+    "a connection of asyncpg, an AsyncConnection or AsyncCursor of psycopg, an AsyncConnection or AsyncSession of SQLAlchemy, "
+    "or an async function that runs a statement"
+)
 
 
 # The results of `_is`, which would otherwise take a tenth of a short transaction. `__class__` sees through tracing proxies.
@@ -31,16 +34,15 @@ def _is(value: object, module: str, *classes: str) -> bool:
     return found
 
 
-@cache
-def _with_placeholders(statement: str, placeholder: str = "%s") -> str:
-    return re.sub(r"\$(\d)", placeholder, statement)
+def _with_placeholder(statement: str) -> str:
+    return statement.replace("$1", "%s")
 
 
-def _autocommit(remedy: str) -> ValueError:
+def autocommit_error(remedy: str) -> ValueError:
     return ValueError(f"connection: got one in autocommit mode, where a fence protects nothing, expected one in a transaction: {remedy}")
 
 
-def _check_postgresql(name: str) -> None:
+def check_postgresql(name: str) -> None:
     if name != "postgresql":
         raise ValueError(f"connection: got one to {name}, expected one to PostgreSQL: for other databases, see docs/databases.md")
 
@@ -53,61 +55,70 @@ def _needs_sync(connection: Any) -> bool:
 def _psycopg_cursor(connection: Any, statement: str, prefix: str) -> tuple[Any, str]:
     """Returns a cursor of the connection's own class, which decides about prepared statements, and the SQL for it."""
     if connection.autocommit and connection.info.transaction_status.name == "IDLE":
-        raise _autocommit(f"call `fence` inside `{prefix}with connection.transaction()`")
+        raise autocommit_error(f"call `fence` inside `{prefix}with connection.transaction()`")
     cursor = connection.cursor(row_factory=sys.modules["psycopg.rows"].tuple_row)
-    return cursor, statement if _is(cursor, "psycopg", "RawCursor", "AsyncRawCursor") else _with_placeholders(statement)
+    return cursor, statement if _is(cursor, "psycopg", "RawCursor", "AsyncRawCursor") else _with_placeholder(statement)
 
 
-def _psycopg(connection: Any, statement: str, *arguments: str) -> object:
+def _psycopg(connection: Any, statement: str, argument: str) -> object:
     if _needs_sync(connection):
         with connection.pipeline():
             pass
     cursor, statement = _psycopg_cursor(connection, statement, "")
     with cursor:
-        cursor.execute(statement, arguments)
+        cursor.execute(statement, [argument])
         return cursor.fetchone()[0]
 
 
-async def _async_psycopg(connection: Any, statement: str, *arguments: str) -> object:
+async def _async_psycopg(connection: Any, statement: str, argument: str) -> object:
     if _needs_sync(connection):
         async with connection.pipeline():
             pass
     cursor, statement = _psycopg_cursor(connection, statement, "async ")
     async with cursor:
-        await cursor.execute(statement, arguments)
+        await cursor.execute(statement, [argument])
         return (await cursor.fetchone())[0]
 
 
-def _psycopg2(connection: Any, statement: str, *arguments: str) -> object:
+def _psycopg2(connection: Any, statement: str, argument: str) -> object:
     # Only the database can refuse autocommit, because `with connection` overrides that mode and leaves no sign of it.
     with connection.cursor(cursor_factory=sys.modules["psycopg2.extensions"].cursor) as cursor:
-        cursor.execute(_with_placeholders(statement), arguments)
+        cursor.execute(_with_placeholder(statement), [argument])
         return cursor.fetchone()[0]
 
 
-async def _asyncpg(connection: Any, statement: str, *arguments: str) -> object:
+async def _asyncpg(connection: Any, statement: str, argument: str) -> object:
     if not connection.is_in_transaction() and not connection.is_closed():
-        raise _autocommit("call `fence` inside `async with connection.transaction()`")
-    return await connection.fetchval(statement, *arguments)
+        raise autocommit_error("call `fence` inside `async with connection.transaction()`")
+    return await connection.fetchval(statement, argument)
 
 
-def _sqlalchemy(source: Any, statement: str, *arguments: str) -> object:
-    # A statement on the session itself could flush its pending changes before the fence.
-    connection = source if _is(source, "sqlalchemy", "Connection") else source.connection()
-    _check_postgresql(connection.dialect.name)
-    if getattr(connection.connection.dbapi_connection, "autocommit", False):
-        raise _autocommit("use an isolation_level other than AUTOCOMMIT")
-    text = sys.modules["sqlalchemy"].text(_with_placeholders(statement, r":p\1"))
-    values = {f"p{number}": value for number, value in enumerate(arguments, 1)}
-    return connection.scalar(text, values, execution_options={"stream_results": False, "yield_per": None})
+def _sqlalchemy(source: Any, statement: str, argument: str) -> object:
+    from ._sqlalchemy import query
+
+    return query(source, statement, argument)
 
 
-def _django(connection: Any, statement: str, *arguments: str) -> object:
-    _check_postgresql(connection.vendor)
+def _function(function: Callable[[str, str], object], statement: str, argument: str) -> object:
+    return function(_with_placeholder(statement), argument)
+
+
+async def _async_function(function: Callable[[str, str], object], statement: str, argument: str) -> object:
+    result = _function(function, statement, argument)
+    return await result if inspect.isawaitable(result) else result
+
+
+def _is_function(value: object) -> bool:
+    """Other callables, such as a sessionmaker or Django's `atomic()`, are passed by mistake."""
+    return inspect.isroutine(value) or isinstance(value, partial)
+
+
+def _django(connection: Any, statement: str, argument: str) -> object:
+    check_postgresql(connection.vendor)
     if connection.get_autocommit():
-        raise _autocommit(f"call `fence` inside `with transaction.atomic(using={connection.alias!r})`")
+        raise autocommit_error(f"call `fence` inside `with transaction.atomic(using={connection.alias!r})`")
     with connection.cursor() as cursor:
-        cursor.execute(_with_placeholders(statement), arguments)
+        cursor.execute(_with_placeholder(statement), [argument])
         return cursor.fetchone()[0]
 
 
@@ -130,6 +141,8 @@ def _find_blocking(value: Any) -> Query | None:
         return partial(_sqlalchemy, value)
     if (connection := _django_connection(value)) is not None:
         return partial(_django, connection)
+    if _is_function(value) and not inspect.iscoroutinefunction(value):
+        return partial(_function, value)
     return None
 
 
@@ -145,6 +158,8 @@ def _find_async(value: Any) -> AsyncQuery | None:
         return partial(_asyncpg, value)
     if _is(value, "sqlalchemy.ext.asyncio", "AsyncConnection", "AsyncSession"):
         return partial(value.run_sync, _sqlalchemy)
+    if _is_function(value):
+        return partial(_async_function, value)
     return None
 
 
@@ -158,7 +173,7 @@ def _wrong_type(value: object, expected: str, remedy: str | None) -> TypeError:
 def blocking_query(connection: object) -> Query:
     if query := _find_blocking(connection):
         return query
-    remedy = "an async connection needs a lease of an AsyncClient, and `await lease.fence(connection)`"
+    remedy = "an async connection or function needs a lease of an AsyncClient, and `await lease.fence(connection)`"
     raise _wrong_type(connection, _BLOCKING, remedy if _find_async(connection) else None)
 
 

@@ -4,7 +4,7 @@ use leasehold_client::internal::{SqlFailure, SqlFence};
 use pyo3::prelude::*;
 
 use crate::call::Call;
-use crate::error::{python, to_python};
+use crate::error::{Failure, python, to_python};
 use crate::lease::Leases;
 use crate::process::Local;
 
@@ -18,6 +18,10 @@ impl Fence {
     const FENCE: &str = SqlFence::FENCE;
     #[classattr]
     const PRUNE: &str = SqlFence::PRUNE;
+    #[classattr]
+    const ABORT: &str = SqlFence::ABORT;
+    #[classattr]
+    const ABORT_REASON: &str = SqlFence::ABORT_REASON;
 
     /// Raises `LeaseLost` unless all leases are valid now.
     #[new]
@@ -31,10 +35,14 @@ impl Fence {
         Ok(self.0.get()?.argument(has_begun))
     }
 
-    /// The exception to raise in place of the driver's error, if any. A refused lease is now lost.
-    fn on_error(&self, sqlstate: &str, message: &str) -> PyResult<Option<PyErr>> {
-        Ok(match self.0.get()?.on_error(sqlstate, message) {
-            SqlFailure::Lost(loss) => Some(to_python(loss)),
+    /// The exception to raise in place of the driver's error, if any. A rejected lease is now lost.
+    fn on_error(&self, sqlstate: Option<&str>, text: &str) -> PyResult<Option<PyErr>> {
+        Ok(match self.0.get()?.on_error(sqlstate, text) {
+            SqlFailure::Lost(resource, loss) => {
+                let mut failure = Failure::from(loss);
+                failure.metadata.insert("resource".to_owned(), resource.as_str().to_owned());
+                Some(failure.into())
+            }
             SqlFailure::NotInstalled => {
                 Some(python::Error::new_err((SqlFence::NOT_INSTALLED, "FENCE_NOT_INSTALLED")))
             }
@@ -42,11 +50,15 @@ impl Fence {
         })
     }
 
-    /// Lists the leases for a prune. The result is the arguments of `PRUNE`, or `None`.
-    fn list(&self, prefixes: String) -> PyResult<Call> {
+    /// Parses the result of `FENCE`. `None` if the text cannot be that result.
+    #[staticmethod]
+    fn prefixes(result: &str) -> Option<Vec<String>> {
+        SqlFence::prefixes(result)
+    }
+
+    /// Lists the leases for a prune. The result is the argument of `PRUNE`, or `None`.
+    fn list(&self, prefixes: Vec<String>) -> PyResult<Call> {
         let fence = self.0.get()?.clone();
-        Ok(Call::spawn(async move {
-            Ok(fence.list(&prefixes).await.map(|prune| (prune.prefix, prune.live)))
-        }))
+        Ok(Call::spawn(async move { Ok(fence.list(prefixes).await) }))
     }
 }

@@ -3,9 +3,11 @@
 import asyncio
 import inspect
 import textwrap
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, closing
+from functools import partial
 
 import asyncpg
+import pg8000
 import psycopg
 import psycopg2.extras
 import pytest
@@ -39,6 +41,21 @@ def copy_example(directory, file):
 
 async def done(result):
     return await result if inspect.isawaitable(result) else result
+
+
+def connect_pg8000(database):
+    return pg8000.connect("app", database="postgres", unix_sock=f"{database.directory}/.s.PGSQL.{database.port}")
+
+
+def run_on(connection, statement, argument):
+    cursor = connection.cursor()
+    cursor.execute(statement, [argument])
+    return cursor.fetchone()[0]
+
+
+def wait_for_an_aborted_transaction(database):
+    aborted = "select 1 from pg_stat_activity where usename = 'app' and state = 'idle in transaction (aborted)'"
+    wait_for(lambda: database.sql(aborted), "an aborted transaction")
 
 
 class Connections:
@@ -93,6 +110,20 @@ class Connections:
     def sqlalchemy_scoped_session(self):
         return self._closing(scoped_session(sessionmaker(self._engine("psycopg"))))
 
+    def sqlalchemy_session_on_pg8000(self):
+        return self._closing(Session(self._engine("pg8000", creator=lambda: connect_pg8000(self._database))))
+
+    def function_on_pg8000(self):
+        return partial(run_on, self._closing(connect_pg8000(self._database)))
+
+    async def async_function_on_asyncpg(self):
+        connection = await self.asyncpg_pool_connection()
+
+        async def run(statement, argument):
+            return await connection.fetchval(statement % "$1", argument)
+
+        return run
+
     async def async_psycopg_cursor(self):
         return self._closing(await psycopg.AsyncConnection.connect(self._database.url("app"), row_factory=dict_row)).cursor()
 
@@ -131,9 +162,9 @@ def test_a_connection_fences_and_prunes_in_its_open_transaction(database, resour
         database.sql("select setval('leasehold.new_marks', 1008)")
         assert await done(lease.fence(connection)) is None
         last_statements = lambda: database.sql(
-            "select split_part(query, '(', 1) from pg_stat_activity where usename = 'app' and backend_xid is not null"
+            "select query like '%prune_at_commit%' from pg_stat_activity where usename = 'app' and backend_xid is not null"
         )
-        wait_for(lambda: last_statements() == [("select leasehold.prune_at_commit",)], "one open transaction, with a prune")
+        wait_for(lambda: last_statements() == [(True,)], "one open transaction, with a prune")
         await done(lease.release())
 
     with_connections(database, work)
@@ -147,7 +178,8 @@ def test_a_refusal_raises_stale_token_with_the_error_of_the_driver(database, res
         database.sql("begin", f"select leasehold.fence('{resource}', {lease.token + 1})", "commit")
         with pytest.raises(StaleToken, match="the database refused") as refusal:
             await done(lease.fence(connection))
-        assert (refusal.value.reason, lease.state) == ("STALE_TOKEN", "lost") and "is old" in str(refusal.value.__cause__)
+        assert (refusal.value.reason, lease.state) == ("STALE_TOKEN", "lost") and "LH001" in str(refusal.value.__cause__)
+        assert refusal.value.metadata.items() >= {"resource": resource, "token": str(lease.token), "mark_token": str(lease.token + 1)}.items()
         with pytest.raises(LeaseLost, check=lambda error: error.__cause__ is None):
             await done(lease.fence(connection))
 
@@ -155,6 +187,89 @@ def test_a_refusal_raises_stale_token_with_the_error_of_the_driver(database, res
 
 
 @each_kind
+def test_a_lease_that_is_known_to_be_over_aborts_the_transaction(database, resource, kind):
+    async def work(connections):
+        connection = await done(getattr(connections, kind)())
+        lease = await done((AsyncClient() if kind.startswith("async") else Client()).acquire(resource))
+        await done(lease.release())
+        with pytest.raises(LeaseLost):
+            await done(lease.fence(connection))
+        if "pipeline" in kind:
+            # The server reports its state only after a sync, which a nested pipeline sends.
+            with connection.pipeline():
+                pass
+        wait_for_an_aborted_transaction(database)
+
+    with_connections(database, work)
+
+
+@pytest.mark.parametrize("kind", ["function_on_pg8000", "async_function_on_asyncpg"])
+def test_a_lease_that_ends_during_the_fence_aborts_the_transaction(database, resource, kind):
+    async def work(connections):
+        run = await done(getattr(connections, kind)())
+        lease = await done((AsyncClient() if kind.startswith("async") else Client()).acquire(resource))
+
+        def release_and_run(*arguments):
+            lease.release()
+            return run(*arguments)
+
+        async def async_release_and_run(*arguments):
+            await lease.release()
+            return await run(*arguments)
+
+        with pytest.raises(LeaseLost):
+            await done(lease.fence(async_release_and_run if kind.startswith("async") else release_and_run))
+        wait_for_an_aborted_transaction(database)
+
+    with_connections(database, work)
+
+
+def test_a_fence_that_is_cancelled_again_and_again_aborts_the_transaction(database, resource):
+    async def work(connections):
+        run = await connections.async_function_on_asyncpg()
+
+        async def cancel_and_run(*arguments):
+            fence.cancel()
+            await asyncio.sleep(0)
+            return await run(*arguments)
+
+        async with AsyncClient().acquire(resource) as lease:
+            fence = asyncio.create_task(lease.fence(cancel_and_run))
+            with pytest.raises(asyncio.CancelledError):
+                await fence
+            wait_for_an_aborted_transaction(database)
+
+    with_connections(database, work)
+
+
+@pytest.mark.parametrize("spoil", [lambda _: None, lambda value: (value,), lambda _: [], lambda _: "ok"], ids=["none", "row", "list", "text"])
+def test_a_function_that_does_not_return_the_result_aborts_the_transaction(database, client, resource, spoil):
+    with client.acquire(resource) as lease, closing(connect_pg8000(database)) as connection:
+        with pytest.raises(ValueError, match="return the only value"):
+            lease.fence(lambda *arguments: spoil(run_on(connection, *arguments)))
+        wait_for_an_aborted_transaction(database)
+
+
+def test_a_function_that_does_not_await_its_statement_is_named(client, resource):
+    with client.acquire(resource) as lease, pytest.raises(ValueError, match="await the statement"):
+        lease.fence(lambda *_: asyncio.sleep(0))
+
+
+def test_a_rejection_is_found_in_the_causes_of_a_wrapped_error(database, client, resource):
+    def run(*arguments):
+        try:
+            return run_on(connection, *arguments)
+        except pg8000.Error as error:
+            raise RuntimeError("the query failed") from error
+
+    lease = client.acquire(resource)
+    database.fence(resource, lease.token + 1)
+    with closing(connect_pg8000(database)) as connection, pytest.raises(StaleToken):
+        lease.fence(run)
+
+
+# A plain function may return an awaitable, so it suits both kinds of lease.
+@pytest.mark.parametrize("kind", [name for name in each_kind.args[1] if not name.startswith("function")])
 def test_the_wrong_kind_of_lease_is_refused_even_without_await(database, resource, kind):
     async def work(connections):
         connection = await done(getattr(connections, kind)())
@@ -233,26 +348,29 @@ def test_the_package_imports_no_driver(start):
     start("""
         with Client().acquire(resource) as lease:
             raises(TypeError, lambda: lease.fence(object()))
-        assert not {"asyncpg", "django", "psycopg", "psycopg2", "sqlalchemy"} & set(sys.modules)
+        assert not {"asyncpg", "django", "pg8000", "psycopg", "psycopg2", "sqlalchemy"} & set(sys.modules)
     """).finish()
 
 
-def test_the_examples_for_asyncpg_and_sqlalchemy_lose_no_update(database, directory, monkeypatch):
+def test_the_examples_for_asyncpg_sqlalchemy_and_pg8000_lose_no_update(database, directory, monkeypatch):
     copy_example(directory, "asyncpg_payments.py")
     copy_example(directory, "sqlalchemy_payments.py")
+    copy_example(directory, "pg8000_payments.py")
     (directory / "models.py").write_text(f"from {__name__} import Account")
     monkeypatch.syspath_prepend(directory)
     import asyncpg_payments
+    import pg8000_payments
     import sqlalchemy_payments
 
     async def work(connections):
         engine = connections._engine("psycopg")
         async with asyncpg.create_pool(**database.settings, min_size=1) as pool:
             payments = [asyncpg_payments.pay(pool, 7, 1) for _ in range(3)]
+            payments += [asyncio.to_thread(pg8000_payments.pay, connections._closing(connect_pg8000(database)), 7, 100) for _ in range(3)]
             await asyncio.gather(*payments, *(asyncio.to_thread(sqlalchemy_payments.pay, engine, 7, 10) for _ in range(3)))
 
     with_connections(database, work)
-    assert balance(database) == 33
+    assert balance(database) == 333
 
 
 @pytest.fixture
@@ -302,11 +420,23 @@ def test_atomic_requests_lose_no_update_although_they_commit_after_the_release(d
     assert balance(database) == 2
 
 
+def test_the_django_example_does_not_read_from_a_replica(database, start_django):
+    start_django("""
+        class Router:
+            def db_for_read(self, model, **hints):
+                return "a replica that does not exist"
+        django.db.router.routers = [Router()]
+        pay(7, 1)
+    """).finish()
+    assert balance(database) == 1
+
+
 def test_django_rolls_back_a_stale_holder_that_catches_the_error(database, start_django):
     start_django("""
         visit = lambda: connection.cursor().execute("insert into visits values (1)")
         with client.acquire(resource) as lease:
             assert "transaction.atomic" in str(raises(ValueError, lambda: lease.fence(connection)))
+            raises(TypeError, lambda: lease.fence(transaction.atomic()))
             with transaction.atomic():
                 lease.fence(connections["default"])
                 lease.fence(connection.cursor())

@@ -2,7 +2,8 @@
 
 import inspect
 import os
-from contextlib import AsyncExitStack, suppress
+from collections.abc import Iterator
+from contextlib import AsyncExitStack, contextmanager, suppress
 from typing import Any, NamedTuple
 
 IS_POOLED = os.environ.get("POOLED") == "1"
@@ -148,6 +149,14 @@ class SqlAlchemy(Database):
         return result.scalar() if result.returns_rows else None
 
 
+class SqlAlchemyPg8000(SqlAlchemy):
+    def connect(self) -> Any:
+        from sqlalchemy import create_engine
+        from sqlalchemy.orm import Session
+
+        return Session(create_engine(self.url("pg8000")))
+
+
 class AsyncSqlAlchemy(SqlAlchemy):
     """An async session on asyncpg."""
 
@@ -187,6 +196,53 @@ class Django(Database):
         return transaction.atomic()
 
 
+class Function(Database):
+    """Plain pg8000, for which the library has no adapter."""
+
+    def connect(self) -> Any:
+        import pg8000.dbapi
+
+        connection = pg8000.dbapi.connect(database="postgres", **self.address._asdict())
+        connection.autocommit = True
+        return connection
+
+    def is_broken(self) -> bool:
+        """pg8000 notices a closed connection only when it uses it."""
+        from pg8000.exceptions import Error
+
+        try:
+            self.run("select 1")
+        except (Error, OSError):
+            return True
+        return False
+
+    def run(self, statement: str, *arguments: str) -> object:
+        cursor = self.open.cursor()
+        cursor.execute(statement, arguments)
+        row = cursor.description and cursor.fetchone()
+        return row[0] if row else None
+
+    @contextmanager
+    def begin_and_end(self) -> Iterator[None]:
+        self.run("begin")
+        try:
+            yield
+        except RollbackRequest:
+            self.run("rollback")
+            raise
+        self.run("commit")
+
+    async def transaction(self) -> Any:
+        return self.begin_and_end()
+
+    async def connection(self) -> Any:
+        await super().connection()
+        return self.run
+
+    async def sql(self, text: str) -> object:
+        return (await self.connection())(text)
+
+
 VARIANTS: dict[str, type[Database]] = {
     "psycopg": Psycopg,
     "psycopg2": Psycopg2,
@@ -194,5 +250,7 @@ VARIANTS: dict[str, type[Database]] = {
     "asyncpg": Asyncpg,
     "sqlalchemy": SqlAlchemy,
     "sqlalchemy-async": AsyncSqlAlchemy,
+    "sqlalchemy-pg8000": SqlAlchemyPg8000,
     "django": Django,
+    "python-function": Function,
 }

@@ -56,7 +56,10 @@ class Driver:
 def failure(error: Exception) -> str:
     if isinstance(error, LeaseLost):
         return f"lost\t{error}"
-    codes = (getattr(source, name, None) for source in (error, error.__cause__) for name in ("sqlstate", "pgcode"))
+    sources = [source for source in (error, error.__cause__) if source is not None]
+    codes = [getattr(source, name, None) for source in sources for name in ("sqlstate", "pgcode")]
+    # pg8000 passes on the fields of the server's message.
+    codes += [fields.get("C") for source in sources for fields in source.args if isinstance(fields, dict)]
     return f"error\t{next(filter(None, codes), '-')}\t{error}"
 
 
