@@ -7,10 +7,14 @@ begin
   for grantee in
     select distinct case when a.grantee = 0 then 'public' else a.grantee::regrole::text end
       from pg_default_acl, aclexplode(defaclacl) as a
-     where is_new and defaclrole::regrole::text = quote_ident(current_user) and a.grantee <> defaclrole
+     where (is_new or not is_up_to_date) and defaclrole::regrole::text = quote_ident(current_user) and a.grantee <> defaclrole
   loop
-    execute format('revoke all on all tables in schema leasehold from %1$s; revoke all on all sequences in schema leasehold from %1$s; '
-                   'revoke all on all functions in schema leasehold from %1$s', grantee);
+    if is_new then
+      execute format('revoke all on all tables in schema leasehold from %1$s; revoke all on all sequences in schema leasehold from %1$s; '
+                     'revoke all on all functions in schema leasehold from %1$s', grantee);
+    else
+      execute format('revoke insert, update, delete, truncate on leasehold.saved_floor from %s', grantee);
+    end if;
   end loop;
   -- With CREATE or TRIGGER, a role could add a trigger or a function of the same name, which would run with the privileges of the
   -- owner.

@@ -1,12 +1,7 @@
 -- The highest (token, sequence) that was seen for each resource. Only a prune may delete rows, or a store that
 -- discards an unfinished restore.
 --
--- If a forged token locks out every holder, acquire the lease and set the mark back to its token:
---
---   set search_path = pg_catalog;
---   update leasehold.mark set token = TOKEN, sequence = 0, store_sequence = 0 where resource = 'account/7' and token = FORGED;
---
--- For a resource with data in the store, use `leasehold data reset-mark` instead.
+-- If a mistyped token locks out every holder, run `leasehold data reset-mark RESOURCE --database URL`.
 --
 -- `fence` and the store share the token, so that a holder who uses one of them locks earlier holders out of both. Each has its
 -- own sequence. Both validate token and sequence themselves, because PostgreSQL would parse a check constraint again for each
