@@ -19,7 +19,7 @@ const (
 	pruneStatement = "select cast(leasehold.prune_at_commit(request ->> 'prefix', request ->> 'held') as text) as leasehold " +
 		"from cast(cast($1 as text) as jsonb) as request"
 	abortStatement = "select leasehold.abort_transaction($1) as leasehold"
-	abortArgument  = "the fence has failed"
+	abortArgument  = "see the error of Lease.Fence"
 )
 
 // On a Transaction, the fence runs through Exec, which returns only the number of rows. So this form of fenceStatement

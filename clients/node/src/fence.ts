@@ -13,7 +13,7 @@ const PRUNE =
   "select cast(leasehold.prune_at_commit(request ->> 'prefix', request ->> 'held') as text) as leasehold " +
   "from cast(cast($1 as text) as jsonb) as request";
 const ABORT = "select leasehold.abort_transaction($1) as leasehold";
-const ABORT_ARGUMENT = "the fence has failed";
+const ABORT_ARGUMENT = "see the error of lease.fence";
 
 const REJECTION_TAG = /\[leasehold (LH001|LH003) token=(\d+) limit=(\d+)\]/g;
 /** The properties in which errors keep their causes: the standard one, and those of Sequelize, TypeORM and Prisma. */

@@ -30,7 +30,7 @@ final class SqlFence {
       "select cast(leasehold.prune_at_commit(request ->> 'prefix', request ->> 'held') as text)"
           + " as leasehold from cast(cast(? as text) as jsonb) as request";
   private static final String ABORT = "select leasehold.abort_transaction(?) as leasehold";
-  private static final String ABORT_ARGUMENT = "the fence has failed";
+  private static final String ABORT_ARGUMENT = "see the exception of Lease.fence";
 
   /**
    * Succeeds, so autosave does not undo it. PostgreSQL runs the query of such a cursor at the
@@ -77,7 +77,7 @@ final class SqlFence {
   static <E extends Exception> void fence(List<Lease> leases, StatementRunner<E> runner) throws E {
     Objects.requireNonNull(runner, "the function");
     // The statement returns no rows, so most functions throw after it has had its effect.
-    Action<E> failAtCommit = () -> failureOf(runner, FAIL_AT_COMMIT);
+    Action<E> failAtCommit = () -> failureOf(runner, FAIL_AT_COMMIT, "the fence has failed");
     fence(leases, new Session<>(runner, false, failAtCommit));
   }
 
@@ -170,13 +170,14 @@ final class SqlFence {
 
   /** Runs the abort, and returns whether the transaction had failed before it. */
   private static boolean findsTransactionFailed(Session<?> session) {
-    return sqlStates(failureOf(session.runner, ABORT)).contains(IN_FAILED_TRANSACTION);
+    return sqlStates(failureOf(session.runner, ABORT, ABORT_ARGUMENT))
+        .contains(IN_FAILED_TRANSACTION);
   }
 
   /** Runs a statement that is expected to fail. Returns its exception, or null. */
-  private static Exception failureOf(StatementRunner<?> runner, String sql) {
+  private static Exception failureOf(StatementRunner<?> runner, String sql, String argument) {
     try {
-      runner.run(sql, ABORT_ARGUMENT);
+      runner.run(sql, argument);
       return null;
     } catch (Exception expected) {
       return expected;
