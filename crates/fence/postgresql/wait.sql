@@ -52,7 +52,7 @@ declare
   act_at timestamptz;
 begin
   loop
-    holder := leasehold.find_holder(key, token, reader);
+    select * into holder from leasehold.find_holder(key, token, reader);
     if holder.virtual_id is distinct from watched then
       watched := holder.virtual_id;
       watched_since := clock_timestamp();

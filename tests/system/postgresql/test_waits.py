@@ -195,3 +195,8 @@ def test_a_fence_names_the_prepared_transaction_that_blocks_it(database):
         assert "rollback prepared 'xa''r'" in said, said
         database.sql("rollback prepared 'xa''r'")
         fence_lease(successor, 11, 60_000)
+
+
+def test_a_wait_succeeds_if_the_holder_has_just_left(database):
+    locks = "select count(*) from pg_locks where locktype = 'advisory'"
+    assert database.sql("begin", "select leasehold.wait_for_holder('r', 10, '1s')", locks) == [(1,)]
