@@ -289,6 +289,7 @@ def timed_suites(seed):
 def waiting_suites(seed):
     """The suites with real processes that mostly wait for states."""
     fences = "tests/system/postgresql/libraries"
+    matrix = f"{fences}/test_matrix.py"
     postgresql = f"pytest tests/system/postgresql --ignore={fences}"
     files = "pytest tests/system/fenced_files -n 2 --dist loadscope"
     return [
@@ -327,11 +328,23 @@ def waiting_suites(seed):
         # In parallel, because many of its tests wait for a timeout of the store.
         Suite("postgresql", f"{postgresql} -n 8", f"{postgresql} -n 8 --long", gate=IF_CHANGED, tools="postgresql pgbouncer openssl ps"),
         Suite(
+            "postgresql-18",
+            f'POSTGRESQL_BIN="$PWD/target/postgresql-18/bin" {postgresql} -n 8',
+            tools="postgresql postgresql-versions pgbouncer openssl ps",
+        ),
+        Suite(
             "library-fences",
-            f"{FENCE_DRIVERS} && pytest {fences} -n 3 --dist loadgroup",
-            f"{FENCE_DRIVERS} && pytest {fences} --long",
+            f"{FENCE_DRIVERS} && pytest {fences} --ignore={matrix} -n 3 --dist loadgroup",
+            f"{FENCE_DRIVERS} && pytest {fences} --ignore={matrix} --long",
             gate=IF_CHANGED,
             tools="go go-drivers java node postgresql pgbouncer",
+            needs=(WHEEL, JARS, NPM_PACKAGE),
+        ),
+        Suite(
+            "fence-matrix",
+            f"{FENCE_DRIVERS} && pytest {matrix} -n 3",
+            gate=IF_CHANGED,
+            tools="go go-drivers java node postgresql postgresql-versions",
             needs=(WHEEL, JARS, NPM_PACKAGE),
         ),
         Suite("issuers", "pytest tests/system/teams/test_tokens.py tests/system/teams/test_quotas.py -n 6", gate=IF_CHANGED, tools="postgresql"),

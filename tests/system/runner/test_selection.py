@@ -74,7 +74,7 @@ def test_in_a_shallow_clone_every_file_counts_as_changed(root):
 
 
 def test_a_change_of_one_library_adds_its_own_suites_and_none_of_another():
-    assert added_for("clients/go/renew.go") == {"go-tests", "conformance-go", "library-fences"}
+    assert added_for("clients/go/renew.go") == {"go-tests", "conformance-go", "library-fences", "fence-matrix"}
     assert added_for("clients/gopher/renew.go", "CHANGELOG.md") == set()
 
 

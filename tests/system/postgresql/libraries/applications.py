@@ -24,11 +24,11 @@ from testkit import TIMEOUT, Process, expect, free_port
 
 VARIANTS = {
     **dict.fromkeys(["psycopg", "psycopg2", "psycopg-async", "asyncpg", "sqlalchemy", "sqlalchemy-async", "django"], "python"),
-    "jdbc": "java",
-    "node-pg": "node",
-    "lib-pq": "go",
-    "pgx": "go",
-    "tokio-postgres": "rust",
+    **dict.fromkeys(["sqlalchemy-pg8000", "python-function"], "python"),
+    **dict.fromkeys(["jdbc", "jdbc-function"], "java"),
+    **dict.fromkeys(["node-pg", "node-function"], "node"),
+    **dict.fromkeys(["lib-pq", "pgx", "pgx-native", "gorm"], "go"),
+    **dict.fromkeys(["tokio-postgres", "rust-function"], "rust"),
 }
 
 

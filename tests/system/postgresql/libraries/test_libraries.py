@@ -2,6 +2,7 @@
 
 import itertools
 import signal
+from contextlib import suppress
 
 import pytest
 from applications import VARIANTS, Application, DatabaseError, Lost, Relay
@@ -98,13 +99,35 @@ def test_a_refused_token_loses_the_lease_and_nothing_commits(app, order, databas
     wait_for(lambda: f"token {token}" in app.output() or f"token={token}" in app.output(), "the loss in the log")
 
 
-def test_a_released_lease_fences_nothing(app, order):
+def assert_nothing_commits(app, order):
+    """The application ignores the error of its fence, and all later ones."""
+    for command in order.pay, "commit":
+        with suppress(DatabaseError):
+            app.run(command)
+    assert (order.paid(), order.marks()) == (0, {})
+
+
+def test_a_released_lease_fences_nothing_and_aborts_the_transaction(app, order):
     app.acquire(order.name)
     app.run("release", "begin")
     with pytest.raises(Lost):
         app.run("fence")
-    app.run("commit")
-    assert order.marks() == {}
+    assert_nothing_commits(app, order)
+
+
+def test_a_lease_that_is_lost_while_its_fence_waits_aborts_the_transaction(app, order, database, leases):
+    """The database has no mark that could reject the token, as after a restore."""
+    token = app.acquire(order.name, ttl_ms=5_000)
+    with database.connect() as blocker:
+        blocker.execute("lock table leasehold.mark")
+        app.run("begin")
+        app.send("fence")
+        wait_for(lambda: database.sql("select 1 from pg_locks where not granted"), "the fence to wait")
+        leases.run("force-release", order.name, "--token", token, "--reason", "test")
+        wait_for(lambda: f"token {token}" in app.output() or f"token={token}" in app.output(), "the loss in the log")
+    with pytest.raises(Lost):
+        app.receive()
+    assert_nothing_commits(app, order)
 
 
 def test_autocommit_is_refused_and_the_lease_stays(app, order):
