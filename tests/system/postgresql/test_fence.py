@@ -231,7 +231,7 @@ def rust_programs():
 
 def test_the_recipe_in_rust_works(primary, accounts, cluster, rust_programs):
     program = (ROOT / "crates" / "store" / "examples" / "pay.rs").read_text()
-    recipe = block("postgresql.md", "lease.fence", "rust")
+    recipe = block("postgresql.md", "lease.fence(", "rust")
     assert recipe.split() == program[program.index("let lease") : program.index("Ok(())")].split(), "the document has another program"
     assert_pays(primary, cluster, rust_programs["pay"])
 
