@@ -251,11 +251,11 @@ def measure_size(cluster, leases, clients, ttl):
     os.sync()
     time.sleep(seconds(3))
     cores, entries, written, _ = usage(cluster, 10)
-    memory, token, peak = memory_of(cluster.processes), cluster.highest("last_token"), 0
+    memory, held, peak = memory_of(cluster.processes), cluster.locks(), 0
     burst = cluster.spawn("burst", "bench", "pair", *BURST, "--duration", "1h")
     # A node remembers ended request ids for a minute, so its memory grows for that long.
     burst_cores, _, burst_written, space = usage(cluster, 60)
-    expect(cluster.highest("last_token") > token, "the burst has got no grant; check the limits of the cluster")
+    wait_for(lambda: cluster.locks() > held, "a grant of the burst, which the limits of the cluster must allow", burst)
     for node in cluster.nodes:
         peak = max(peak, peak_of(node))
         node.stop()

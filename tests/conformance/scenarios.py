@@ -431,7 +431,7 @@ def a_client_stays_with_its_cluster_when_another_takes_the_addresses(testbed):
     lease.wait_for_loss()
     for request in requests:
         request.fails()
-    expect(int(other.acquire("next")["token"]) == int(new_holder["token"]) + 1, "the other cluster has granted a lease")
+    expect(other.history().keys() == {int(new_holder["token"])}, "the other cluster has granted a lease")
     expect(other.token("a") == int(new_holder["token"]), "the client has ended the other cluster's lease")
 
 

@@ -195,9 +195,11 @@ async fn watch_prints_events_as_they_come() {
     watch.kill().unwrap();
     watch.wait().unwrap();
 
-    let job = "lock pool --slots 2 --holder ann leasehold lock other printenv LEASEHOLD_TOKEN";
-    let token =
-        text(&cluster.cli(&Vec::from_iter(job.split(' '))).await).parse::<u64>().unwrap() - 1;
+    let script = "printenv LEASEHOLD_TOKEN; leasehold lock other printenv LEASEHOLD_TOKEN";
+    let job = ["lock", "pool", "--slots=2", "--holder=ann", "sh", "-c", script];
+    let tokens = text(&cluster.cli(&job).await);
+    let (token, nested) = tokens.split_once('\n').unwrap();
+    assert!(nested.parse::<u64>().unwrap() > token.parse().unwrap(), "{tokens}");
     let mut revision = event["revision"].to_string();
     // Each watch resumes after the revision that the previous one has printed.
     for kind in ["granted", "released"] {

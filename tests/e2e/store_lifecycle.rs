@@ -162,16 +162,17 @@ async fn reset_mark_fails_if_the_floor_still_refuses_the_newest_token() {
 async fn reset_mark_fails_if_the_mark_changes_while_it_acquires_the_lease() {
     let cluster = Cluster::start(1).await;
     let token = acquire(&cluster, "job").await;
-    cluster.plant_mark("job", token + 100).await;
+    let forged = 2 * token;
+    cluster.plant_mark("job", forged).await;
     let raise_mark = async {
         wait_for_status(&cluster, 0, |status| status.claims == 2).await;
-        cluster.plant_mark("job", token + 200).await;
+        cluster.plant_mark("job", forged + 1).await;
         run(&cluster, 0, &format!("release job --token {token}")).await;
     };
     let reset = cluster.cli(&["data", "reset-mark", "job", "--timeout=2m", "--output=json"]);
     let (reset, ()) = tokio::join!(reset, raise_mark);
     assert!(String::from_utf8_lossy(&reset.stderr).contains("MARK_CHANGED"), "{reset:?}");
-    assert_eq!(cluster.mark_of("job").await, token + 200);
+    assert_eq!(cluster.mark_of("job").await, forged + 1);
 }
 
 #[tokio::test]

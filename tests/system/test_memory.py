@@ -36,7 +36,7 @@ def test_restart_and_snapshot_install_need_at_most_25_percent_extra_memory(direc
         assert peak_mib(node) <= 1.25 * running, f"{what} needs more than 1.25 times the memory of running"
 
     load_until("claims", LEASES, "hold", "--resources", 2 * LEASES, "--ttl", "1h")
-    load_until("last_token", highest("last_token") + PAIRS, "pair")
+    load_until("revision", highest("revision") + 2 * PAIRS, "pair")
     running = peak_mib(node)
     node.stop()
     start("a restart")

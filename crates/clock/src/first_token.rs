@@ -6,8 +6,8 @@
 //! tokens of every cluster that was initialised earlier are smaller. The result fits in 53 bits
 //! until the year 2242, so JSON parsers that use 64-bit floats do not round it.
 //!
-//! Each new leader skips to the token of the current time too, because its cluster may have gone
-//! back. No lease ends by the wall clock.
+//! From then on, the leader keeps the next token close to the token of the current time. No lease
+//! begins or ends by the wall clock.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -21,6 +21,9 @@ const BUILD_TIME_SECS: u64 = match u64::from_str_radix(env!("LEASEHOLD_BUILT"), 
 const TOLERANCE: u64 = 60;
 
 const SHIFT: u32 = 20;
+
+/// How much the token of the current time grows in a second.
+pub const TOKENS_PER_SECOND: u64 = 1 << SHIFT;
 
 /// The wall-clock time since the Unix epoch, or zero if the clock is set before it.
 pub fn wall_clock_time() -> Duration {

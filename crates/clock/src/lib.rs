@@ -36,7 +36,9 @@ use std::fmt;
 use std::time::Duration;
 
 pub use duration::parse_duration;
-pub use first_token::{clocks_differ, first_token_now, time_of_first_token, wall_clock_time};
+pub use first_token::{
+    TOKENS_PER_SECOND, clocks_differ, first_token_now, time_of_first_token, wall_clock_time,
+};
 
 /// The values of all clocks at one moment. Only the difference between two readings has a meaning,
 /// and only if the machine was not restarted between them. The two readings may come from different
@@ -82,7 +84,7 @@ pub trait Clock: Send + Sync + fmt::Debug + 'static {
         self.read().boot.as_millis() as u64
     }
 
-    /// The token of the current time, to which a new leader raises its cluster's next token.
+    /// The token of the current time, to which a leader raises its cluster's next token.
     fn time_token(&self) -> u64 {
         first_token::token_of(Duration::from_millis(self.wall_clock_ms()))
     }

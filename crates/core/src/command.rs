@@ -123,6 +123,7 @@ pub enum Command {
     /// Raises the epoch from which the key for proofs is derived.
     RotateProofKey,
     /// A no-op. The leader proposes it to commit a new lease time, so that overdue claims expire.
+    /// If a caller proposes it, the leader also advances the next token to the current time.
     Pulse,
 }
 

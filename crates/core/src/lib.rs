@@ -52,7 +52,7 @@ pub use bytes::{
 };
 pub use command::*;
 pub use settings::{Settings, SettingsChange};
-pub use skip::is_skip_effective;
+pub use skip::{is_advance_effective, is_skip_effective};
 pub use state::LeaseState;
 pub use stores::StoreCounter;
 pub use summary::{LongLease, Summary};

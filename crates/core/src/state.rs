@@ -45,7 +45,7 @@ pub(crate) struct Counters {
     /// The token of the next grant. Every issued token is smaller, so `u64::MAX` is never issued.
     pub(crate) next_token: FencingToken,
     /// The newest token that was issued. Before the first grant, it is one less than the first
-    /// token. Only a skip makes it differ from `next_token - 1`.
+    /// token. Only a skip or an advance makes it differ from `next_token - 1`.
     pub(crate) last_token: u64,
     /// Nothing is granted before this lease time, because clients may still hold leases of an
     /// earlier cluster.

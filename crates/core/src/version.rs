@@ -21,7 +21,7 @@ impl DataVersion {
     /// constant can be raised only when no cluster remains that was initialised with an older one.
     pub const OLDEST: Self = Self(1);
     /// The newest version that this binary reads.
-    pub const NEWEST: Self = Self(4);
+    pub const NEWEST: Self = Self(5);
     /// The version that adds the token skip, the stores' counters and the epoch of the proof key.
     pub const V2: Self = Self(2);
     /// The version that adds the predecessor of a claim, and in which a grant gives a waiting claim
@@ -29,6 +29,8 @@ impl DataVersion {
     pub const V3: Self = Self(3);
     /// The version in which the principals of a team share the limits of one caller.
     pub const V4: Self = Self(4);
+    /// The version in which any entry can advance the next token to the current time.
+    pub const V5: Self = Self(5);
 
     /// The number of this version, from 1. It is the second byte of every document.
     pub const fn number(self) -> u8 {

@@ -153,6 +153,11 @@ async fn suggested_fixes_repair_store_setting_and_limit_problems() {
     cluster.plant_mark("r", u64::MAX / 2).await;
     repair(&cluster, 69, "STORE_AHEAD").await;
 
+    // The tokens of this cluster are ahead of the clock, so they do not pass a mark by themselves.
+    cluster.start_wiped(0);
+    let init = format!("cluster init --skip-wait --single {}", cluster.address(0));
+    run_ok(&cluster, &format!("{init} --grace-period=0s --above {}", 1_u64 << 52)).await;
+    repair(&cluster, 69, "WRONG_CLUSTER").await;
     cluster.configure(0, |config| config + "[cluster]\nttl_max = '1h 30m'");
     // This token could be real, so the remedy assumes that the cluster went back.
     cluster.plant_mark("r", wait_for_status(&cluster, 0, |_| true).await.last_token + 1).await;

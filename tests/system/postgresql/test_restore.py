@@ -70,7 +70,8 @@ def test_a_restore_survives_kills_and_accepts_no_late_write(directory, primary, 
     paused, rest = start_restore(client, file, 4)
     during = cluster.acquire(RESOURCES[0])
     [restored] = client.rows("data", "restore", file, "--timeout=1m")
-    assert restored == {"keys": 6_000, "cluster_id": cluster.id, "backup_cluster_id": cluster.id, "floor": during + 1}
+    assert restored.pop("floor") > during
+    assert restored == {"keys": 6_000, "cluster_id": cluster.id, "backup_cluster_id": cluster.id}
     assert b"another restore has replaced this one" in paused.communicate(rest)[1] and paused.returncode == 1
     assert values(client.store) == saved
     for late in token, during:

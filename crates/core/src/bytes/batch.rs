@@ -19,9 +19,13 @@ pub struct Batch {
     pub version: DataVersion,
     /// The timestamp: the leader's lease time, read after the batch's last command arrived.
     pub at: LeaseTime,
-    /// The token of the current time, in the first entries of a term. The next token is raised to
-    /// it before anything else is applied. Always `None` before [`DataVersion::V2`].
+    /// The token of the current time, in the first entries of a term. The next token and the
+    /// revision are raised to it before anything else is applied. Always `None` before
+    /// [`DataVersion::V2`].
     pub skip_to: Option<FencingToken>,
+    /// Like `skip_to`, but in any entry, and it raises only the next token. Always `None` before
+    /// [`DataVersion::V5`].
+    pub advance_to: Option<FencingToken>,
     /// The commands, in the order in which they arrived.
     pub commands: Vec<Command>,
 }
@@ -34,6 +38,9 @@ impl Batch {
         if self.version >= DataVersion::V2 {
             writer.field(&self.skip_to);
         }
+        if self.version >= DataVersion::V5 {
+            writer.field(&self.advance_to);
+        }
         writer.fields(&self.commands);
         writer.finish()
     }
@@ -41,8 +48,13 @@ impl Batch {
     /// Reads a log entry.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(Document::Batch, bytes)?;
-        let (version, at, skip_to) = (reader.version, reader.field()?, read_skip(&mut reader)?);
-        let batch = Self { version, at, skip_to, commands: reader.field()? };
+        let batch = Self {
+            version: reader.version,
+            at: reader.field()?,
+            skip_to: read_token_since(DataVersion::V2, &mut reader)?,
+            advance_to: read_token_since(DataVersion::V5, &mut reader)?,
+            commands: reader.field()?,
+        };
         reader.finish().map(|()| batch)
     }
 
@@ -51,21 +63,28 @@ impl Batch {
     pub fn check(bytes: &[u8]) -> Result<(), DecodeError> {
         let mut reader = Reader::new(Document::Batch, bytes)?;
         reader.field::<LeaseTime>()?;
-        read_skip(&mut reader)?;
+        read_token_since(DataVersion::V2, &mut reader)?;
+        read_token_since(DataVersion::V5, &mut reader)?;
         let commands = reader.length("list", Command::BYTES_MIN)?;
         (0..commands).try_for_each(|_| reader.field::<Command>().map(drop))?;
         reader.finish()
     }
 }
 
-fn read_skip(reader: &mut Reader<'_>) -> Result<Option<FencingToken>, DecodeError> {
-    if reader.version >= DataVersion::V2 { reader.field() } else { Ok(None) }
+fn read_token_since(
+    version: DataVersion,
+    reader: &mut Reader<'_>,
+) -> Result<Option<FencingToken>, DecodeError> {
+    if reader.version >= version { reader.field() } else { Ok(None) }
 }
 
 impl LeaseState {
     /// Applies one log entry by the rules of its version.
     pub fn apply_batch(&mut self, batch: &Batch) -> ApplyResult {
         self.version = self.version.max(batch.version);
+        if let Some(token) = batch.advance_to {
+            self.advance_to(token);
+        }
         let skipped_revisions = batch.skip_to.and_then(|token| self.skip_to(token));
         ApplyResult { skipped_revisions, ..self.apply(batch.at, &batch.commands) }
     }

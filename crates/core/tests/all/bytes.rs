@@ -74,7 +74,13 @@ fn extended_batch() -> Batch {
         Command::ShortenGracePeriod { remaining_ms: 300 },
         with_hold_at_least(300_000, acquire("ann")),
     ];
-    Batch { version: DataVersion::OLDEST, at: LeaseTime(300), skip_to: None, commands }
+    Batch {
+        version: DataVersion::OLDEST,
+        at: LeaseTime(300),
+        skip_to: None,
+        advance_to: None,
+        commands,
+    }
 }
 
 fn basic_batch() -> Batch {
@@ -89,7 +95,13 @@ fn basic_batch() -> Batch {
             to: Settings { claims_max: 7, ..Settings::default() },
         })),
     ];
-    Batch { version: DataVersion::OLDEST, at: LeaseTime(300), skip_to: None, commands }
+    Batch {
+        version: DataVersion::OLDEST,
+        at: LeaseTime(300),
+        skip_to: None,
+        advance_to: None,
+        commands,
+    }
 }
 
 fn hex(text: &str) -> Vec<u8> {
@@ -134,7 +146,13 @@ fn batch_of_version_2() -> Batch {
         Command::SwapStoreCounter { id: 5, from: Some(first), to: retired },
         Command::RotateProofKey,
     ];
-    Batch { version: DataVersion::V2, at: LeaseTime(300), skip_to: Some(token(1 << 51)), commands }
+    Batch {
+        version: DataVersion::V2,
+        at: LeaseTime(300),
+        skip_to: Some(token(1 << 51)),
+        advance_to: None,
+        commands,
+    }
 }
 
 /// The state after [`batch_of_version_2`], and the outcomes of that batch.
@@ -165,6 +183,21 @@ fn the_formats_of_version_2_are_stable() {
         8280808080808004 8280808080808004 ac02 0d 01";
     assert_eq!(encode_outcomes(DataVersion::V2, &outcomes[1..]), hex(answers));
     assert_eq!(decode_outcomes(&hex(answers)).as_deref(), Ok(&outcomes[1..]));
+}
+
+#[test]
+fn the_format_of_an_advance_in_version_5_is_stable() {
+    let batch = Batch {
+        version: DataVersion::V5,
+        at: LeaseTime(300),
+        skip_to: None,
+        advance_to: Some(token(1 << 51)),
+        commands: vec![Command::Pulse],
+    };
+    let bytes = hex("0105 ac02 00 01 8080808080808004 01 05");
+    assert_eq!(batch.encode(), bytes);
+    assert_eq!(Batch::check(&bytes), Ok(()));
+    assert_eq!(Batch::decode(&bytes), Ok(batch));
 }
 
 #[test]
@@ -206,9 +239,9 @@ fn a_wrong_document_kind_or_version_is_reported() {
     assert_eq!(decode_commands(&batch), Err(other(Document::Commands, 1, 1)));
     assert_eq!(decode_outcomes(&batch), Err(other(Document::Outcomes, 1, 1)));
     assert_eq!(LeaseState::restore(&batch).err(), Some(other(Document::Snapshot, 1, 1)));
-    for (version, hint) in [(0, ""), (5, ", which only a newer version of leasehold reads")] {
+    for (version, hint) in [(0, ""), (6, ", which only a newer version of leasehold reads")] {
         let refused = Batch::decode(&[1, version, 0, 0]).expect_err("another version");
-        let expected = "expected a batch (document 1 in version 4), found document 1 in version";
+        let expected = "expected a batch (document 1 in version 5), found document 1 in version";
         assert_eq!(refused.to_string(), format!("{expected} {version}{hint}"));
     }
 }
@@ -357,6 +390,7 @@ fn busy_state() -> LeaseState {
         version: DataVersion::OLDEST,
         at: LeaseTime(10_900),
         skip_to: None,
+        advance_to: None,
         commands,
     });
     state

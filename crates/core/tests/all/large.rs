@@ -97,7 +97,8 @@ impl ReplicaPair {
 
     fn apply(&mut self, after_ms: u64, commands: Vec<Command>) -> ApplyResult {
         let at = LeaseTime(self.state.now().0 + after_ms);
-        let batch = Batch { version: DataVersion::NEWEST, at, skip_to: None, commands };
+        let batch =
+            Batch { version: DataVersion::NEWEST, at, skip_to: None, advance_to: None, commands };
         let applied = self.state.apply_batch(&batch);
         let again = self.restored.apply_batch(&Batch::decode(&batch.encode()).unwrap());
         assert!(applied == again, "the restored state answers differently at {at:?}");

@@ -293,11 +293,12 @@ impl Scenario {
         for (stamp, actions) in scenario {
             let at = self.resolve_timestamp(stamp);
             let commands = actions.iter().map(|action| self.resolve(action)).collect();
-            // Some entries skip forwards or backwards.
-            let skip_to =
+            // Some entries skip or advance, forwards or backwards.
+            let to =
                 FencingToken::new(self.model.next_token.wrapping_add(at.0 % 70).wrapping_sub(9));
-            let skip_to = skip_to.filter(|_| at.0.is_multiple_of(7));
-            self.apply(Batch { version: DataVersion::NEWEST, at, skip_to, commands })?;
+            let skip_to = to.filter(|_| at.0.is_multiple_of(7));
+            let advance_to = to.filter(|_| at.0.is_multiple_of(3));
+            self.apply(Batch { version: DataVersion::NEWEST, at, skip_to, advance_to, commands })?;
         }
         self.replay()
     }

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use leasehold_core::{Batch, Command, DataVersion, is_skip_effective};
+use leasehold_clock::TOKENS_PER_SECOND;
+use leasehold_core::{Batch, Command, DataVersion, is_advance_effective, is_skip_effective};
 use leasehold_types::{FencingToken, LeaseTime};
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::Fatal;
@@ -96,9 +97,12 @@ impl<RT: AsyncRuntime> Proposer<RT> {
     }
 
     /// The token of the latest time that the clocks of a majority have reached. So one clock that
-    /// is far ahead wastes no tokens. This needs no call, because each vote has reported a clock.
+    /// is far ahead wastes no tokens. This needs no call, because votes, heartbeats and probes
+    /// report the clocks. A report is never extrapolated: the drift of the monotonic clock could put
+    /// the tokens ahead of the time, and a replacement cluster would then issue smaller ones.
     fn time_token_of_majority(&self) -> Option<FencingToken> {
-        let (metrics, own) = (self.replica.metrics(), self.clock.time_token());
+        let (metrics, own) = (self.replica.raft.metrics(), self.clock.time_token());
+        let metrics = metrics.borrow_watched();
         let members = metrics.membership_config.membership();
         let token_of =
             |id| if id == metrics.id { own } else { self.replica.directory.time_token(id) };
@@ -109,8 +113,26 @@ impl<RT: AsyncRuntime> Proposer<RT> {
     /// The skip for an entry of this version. Every entry carries it until it has been applied,
     /// because an earlier entry may be refused.
     fn pending_skip(&self, version: DataVersion, summary: &StateSummary) -> Option<FencingToken> {
-        let is_pending = |to: &FencingToken| is_skip_effective(summary.next_token, *to);
+        let is_pending =
+            |to: &FencingToken| is_skip_effective(summary.next_token, summary.revision, *to);
         self.skip_to.filter(is_pending).filter(|_| version >= DataVersion::V2)
+    }
+
+    /// The advance for an entry of this version, if the next token is at least `lag_min` behind the
+    /// time. It never causes an entry, so an idle cluster catches up with its next command.
+    fn due_advance(
+        &self,
+        version: DataVersion,
+        summary: &StateSummary,
+        lag_min: u64,
+    ) -> Option<FencingToken> {
+        if version < DataVersion::V5 {
+            return None;
+        }
+        let to = self.time_token_of_majority()?;
+        let is_due = is_advance_effective(summary.next_token, to)
+            && to.get() - summary.next_token.get() >= lag_min;
+        is_due.then_some(to)
     }
 
     async fn propose(
@@ -121,9 +143,14 @@ impl<RT: AsyncRuntime> Proposer<RT> {
         at: LeaseTime,
         queued: Vec<QueuedCommand<RT::Instant>>,
     ) {
-        let (commands, waiters) =
+        let (commands, waiters): (Vec<_>, _) =
             queued.into_iter().map(|queued| (queued.command, queued.waiter)).unzip();
-        let batch = Batch { version, at, skip_to: self.pending_skip(version, summary), commands };
+        // A caller that needs a current next token, such as a backup, proposes a pulse.
+        let has_pulse = commands.iter().any(|command| matches!(command, Command::Pulse));
+        let lag_min = if has_pulse { 0 } else { TOKENS_PER_SECOND };
+        let skip_to = self.pending_skip(version, summary);
+        let advance_to = self.due_advance(version, summary, lag_min);
+        let batch = Batch { version, at, skip_to, advance_to, commands };
         let data = LogData::from_batch(&batch);
         self.last_stamp = self.last_stamp.max(at);
         self.proposing += 1;
@@ -150,7 +177,8 @@ impl<RT: AsyncRuntime> Proposer<RT> {
     async fn pulse(&mut self, term: u64, version: DataVersion, summary: &StateSummary) {
         let at = self.advance_clock(summary.at);
         let skip_to = self.pending_skip(version, summary);
-        let batch = Batch { version, at, skip_to, commands: vec![Command::Pulse] };
+        let advance_to = self.due_advance(version, summary, TOKENS_PER_SECOND);
+        let batch = Batch { version, at, skip_to, advance_to, commands: vec![Command::Pulse] };
         self.last_stamp = at;
         self.proposing += 1;
         let data = LogData::from_batch(&batch);
@@ -369,7 +397,13 @@ mod tests {
             let members: &Members<SimRuntime> = consensus.downcast_ref().expect("its runtime");
             let term = node.status().term;
             let (version, at) = (DataVersion::NEWEST, LeaseTime(1));
-            let pulse = Batch { version, at, skip_to: None, commands: vec![Command::Pulse] };
+            let pulse = Batch {
+                version,
+                at,
+                skip_to: None,
+                advance_to: None,
+                commands: vec![Command::Pulse],
+            };
             for (under, is_taken) in [(term - 1, false), (term + 1, false), (term, true)] {
                 let data = LogData::from_batch(&pulse);
                 let (taken, outcome) = submit(&members.replica.raft, under, data).await;

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "tests may panic")]
 
+mod advance;
 mod any_runtime;
 mod broken_entries;
 mod data_loss;

@@ -16,12 +16,18 @@ use leasehold_types::{Fault, FencingToken};
 use crate::support::{Cluster, Options, ask, grant, try_ask, until};
 
 /// The token of a time in the year 2027, at which each cluster is initialised.
-const START: u64 = 1_800_000_000 << 20;
-const MINUTE: u64 = 60 << 20;
+pub(crate) const START: u64 = 1_800_000_000 << 20;
+pub(crate) const MINUTE: u64 = 60 << 20;
 
 /// The machine's clock, with a wall-clock time that only the test changes.
 #[derive(Debug)]
-struct WallClock(AtomicU64);
+pub(crate) struct WallClock(AtomicU64);
+
+impl WallClock {
+    pub(crate) fn set(&self, token: u64) {
+        self.0.store(token, Ordering::Relaxed);
+    }
+}
 
 impl Clock for WallClock {
     fn read(&self) -> Reading {
@@ -47,7 +53,7 @@ impl PeerHandler for OldNode {
 }
 
 /// Starts a node whose wall clock shows the time of this token.
-async fn start_at(cluster: &mut Cluster, id: u64, token: u64) -> Arc<WallClock> {
+pub(crate) async fn start_at(cluster: &mut Cluster, id: u64, token: u64) -> Arc<WallClock> {
     let clock = Arc::new(WallClock(token.into()));
     cluster.options.clock = clock.clone();
     cluster.start_node(id).await;
@@ -55,7 +61,7 @@ async fn start_at(cluster: &mut Cluster, id: u64, token: u64) -> Arc<WallClock> 
 }
 
 /// Initialises a cluster. With `version` 1, node 3 is old, and is then stopped.
-async fn cluster_of(nodes: u64, version: DataVersion) -> (Cluster, Vec<Arc<WallClock>>) {
+pub(crate) async fn cluster_of(nodes: u64, version: DataVersion) -> (Cluster, Vec<Arc<WallClock>>) {
     let mut cluster = Cluster::prepare(Options { nodes, ..Options::default() });
     let mut clocks = Vec::new();
     for id in 1..=nodes {
@@ -109,7 +115,7 @@ async fn a_cluster_that_went_back_issues_no_token_twice_even_if_a_minority_is_do
 #[tokio::test]
 async fn a_leader_skips_only_to_a_time_that_a_majority_has_reached() {
     let (mut cluster, clocks) = cluster_of(3, DataVersion::V2).await;
-    clocks.iter().for_each(|clock| clock.0.store(START + MINUTE, Ordering::Relaxed));
+    clocks.iter().for_each(|clock| clock.set(START + MINUTE));
     let ahead = cluster.others(cluster.leader().await)[0];
     cluster.stop(ahead).await;
     start_at(&mut cluster, ahead, START + 1_000 * MINUTE).await;
@@ -148,7 +154,7 @@ async fn new_commands_are_refused_until_the_last_member_is_upgraded_and_an_idle_
         };
         assert_eq!(refused, Err(Fault::OutdatedMember));
     }
-    clocks.iter().for_each(|clock| clock.0.store(START + MINUTE, Ordering::Relaxed));
+    clocks.iter().for_each(|clock| clock.set(START + MINUTE));
     start_at(&mut cluster, 3, START + MINUTE).await;
     let skipped = FencingToken::new(START + MINUTE - 1);
     for (id, epoch) in [(1, 1), (2, 2), (3, 3)] {

@@ -414,6 +414,7 @@ fn notes_count_towards_claim_bytes_max_and_one_caller_may_use_half_of_the_limit(
         version: leasehold_core::DataVersion::NEWEST,
         at: leasehold_types::LeaseTime(0),
         skip_to: None,
+        advance_to: None,
         commands,
     };
     let applied = state.apply_batch(&batch(claims));

@@ -9,4 +9,5 @@ mod reading;
 mod request_ids;
 mod version_2;
 mod version_3;
+mod version_5;
 mod waiting;

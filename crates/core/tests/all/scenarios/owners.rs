@@ -130,7 +130,13 @@ fn the_accounts_of_a_namespace_share_the_limit_of_one_caller_from_version_4_on()
     for (version, expected) in [(DataVersion::V3, 15), (DataVersion::V4, 11)] {
         let mut state = LeaseState::new(Settings { claims_max: 20, ..settings() });
         let commands = (1..15).map(|number| of("a", number)).chain([of("b", 15)]).collect();
-        state.apply_batch(&Batch { version, at: LeaseTime(0), skip_to: None, commands });
+        state.apply_batch(&Batch {
+            version,
+            at: LeaseTime(0),
+            skip_to: None,
+            advance_to: None,
+            commands,
+        });
         assert_eq!(state.claims_len(), expected);
     }
 }

@@ -13,7 +13,7 @@ fn starting_at(first_token: u64) -> LeaseState {
 
 fn skip(at: u64, to: u64) -> Batch {
     let (at, skip_to) = (LeaseTime(at), Some(token(to)));
-    Batch { version: DataVersion::V2, at, skip_to, commands: vec![PULSE] }
+    Batch { version: DataVersion::V2, at, skip_to, advance_to: None, commands: vec![PULSE] }
 }
 
 #[test]

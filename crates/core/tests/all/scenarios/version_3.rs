@@ -55,7 +55,13 @@ fn a_grant_gives_a_full_ttl_from_the_last_renewal_unless_a_renewal_was_missed() 
     {
         let mut state = LeaseState::new(settings());
         let mut apply = |at, commands| {
-            state.apply_batch(&Batch { version, at: LeaseTime(at), skip_to: None, commands })
+            state.apply_batch(&Batch {
+                version,
+                at: LeaseTime(at),
+                skip_to: None,
+                advance_to: None,
+                commands,
+            })
         };
         apply(1_000, vec![wait_with_long_ttl("ann"), wait_with_long_ttl("bob")]);
         let grant = apply(at, vec![release("lock", 1)]).events.pop().expect("a grant");

@@ -102,8 +102,12 @@ impl Model {
 
     pub(crate) fn apply_batch(&mut self, batch: &Batch) -> ApplyResult {
         let (to, mut skipped_revisions) = (batch.skip_to.map_or(0, FencingToken::get), None);
-        if 1 << 50 <= self.next_token && self.next_token < to && to <= 1 << 53 {
-            self.next_token = to;
+        let follows_clock = (1 << 50..=1 << 53).contains(&self.next_token);
+        if let Some(advance) = batch.advance_to.filter(|it| follows_clock && it.get() <= 1 << 53) {
+            self.next_token = self.next_token.max(advance.get());
+        }
+        if follows_clock && (1 << 50..=1 << 53).contains(&to) {
+            self.next_token = self.next_token.max(to);
             if self.revision < to - 1 {
                 skipped_revisions = Some(Revision(self.revision + 1)..Revision(to - 1));
                 self.revision = to - 1;

@@ -29,6 +29,7 @@ pub(crate) fn check_from(mut state: LeaseState, steps: &[Step<'_>]) -> LeaseStat
             version: DataVersion::NEWEST,
             at: LeaseTime(*at),
             skip_to: None,
+            advance_to: None,
             commands: commands.to_vec(),
         };
         let batch = Batch::decode(&batch.encode()).expect("a batch round-trips");

@@ -148,7 +148,7 @@ impl World {
     async fn revert_cluster(&mut self) -> Result<(), Violation> {
         let disks = Vec::from_iter(self.machines.values().map(|machine| machine.disk.image()));
         self.run_for_a_while().await?;
-        // The skip needs a time that is later by all clocks than the last leader's election.
+        // The skip needs a time that is later by all clocks than the last advance of the tokens.
         let pause = WALL_ERROR_MAX * 2 + self.ms(0..2_000);
         self.schedule.retain(|_, due| !matches!(due, Action::StartNode(_) | Action::KillNode(..)));
         (1..=self.plan.nodes).for_each(|id| self.kill_node(id, true));
