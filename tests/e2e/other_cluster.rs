@@ -7,8 +7,9 @@ use std::time::Duration;
 use leasehold_api::pb::lease::v1::NodeRole;
 use leasehold_client::types::{Fault, WatchRefusal};
 use leasehold_client::{Client, ClientConfig, Error};
+use leasehold_clock::TOKENS_PER_SECOND;
 
-use crate::harness::timing::{status, wait_for_status};
+use crate::harness::timing::{eventually, status, wait_for_status};
 use crate::harness::{Cluster, Options, TIMEOUT, text, wire};
 
 async fn id_of(cluster: &Cluster, node: usize) -> String {
@@ -263,4 +264,31 @@ async fn a_store_exits_78_if_its_config_names_another_cluster_than_its_data() {
     let output = tokio::process::Command::from(store).kill_on_drop(true).output();
     let output = tokio::time::timeout(TIMEOUT, output).await.expect("the store exits").unwrap();
     assert_fails(&output, 78, &[&id_of(&cluster, 0).await]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_old_idle_cluster_passes_the_tokens_of_a_younger_one_without_an_election() {
+    let old = Cluster::start(1).await;
+    let term = status(&old, 0).await.term;
+    let young = Cluster::start(1).await;
+    let young_token = young.take_over("r").await.token;
+    let put = |token| format!("data put r key value --token {token} --timeout=1m");
+    let written = run(&young, &put(young_token)).await;
+    assert!(written.status.success(), "{written:?}");
+    let backup = old.directory().join("young.backup").display().to_string();
+    let saved = young.cli(&["data", "backup", &backup, "--timeout=1m"]).await;
+    assert!(saved.status.success(), "{saved:?}");
+
+    // The old cluster has granted nothing since the young one was started.
+    let restored = old.cli(&["data", "restore", &backup, "--timeout=1m"]).await;
+    assert!(restored.status.success(), "{restored:?}");
+
+    // A mark that is a little ahead, as from a faster clock, rejects new leases only for a while.
+    let ahead = old.take_over("r").await.token + 2 * TOKENS_PER_SECOND;
+    old.plant_mark("r", ahead).await;
+    let passed = async || Some(old.take_over("r").await.token).filter(|token| *token > ahead);
+    let token = eventually("a larger token", passed).await;
+    let written = run(&old, &put(token)).await;
+    assert!(written.status.success(), "{written:?}");
+    assert_eq!(status(&old, 0).await.term, term);
 }

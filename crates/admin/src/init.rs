@@ -18,7 +18,8 @@ use crate::node_infos::{NodeInfo, NodeInfos};
 use crate::progress::transient_message;
 
 /// How many tokens an earlier cluster may have issued after the operator recorded its last token.
-/// At 100,000 leases a second, this is enough for four months.
+/// At 100,000 leases a second, this is enough for four months. It also covers 12 days in which that
+/// cluster's tokens followed a clock that is ahead of the new cluster's.
 const TOKENS_SKIPPED: u64 = 1 << 40;
 
 /// The initial state of a new cluster.

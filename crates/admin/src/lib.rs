@@ -24,6 +24,7 @@ mod progress;
 mod readdress;
 mod restore;
 mod store;
+mod token_lead;
 mod unreachable;
 mod usage;
 mod witness;

@@ -4,12 +4,12 @@ use leasehold_api::pb::store::v1 as pb;
 use leasehold_api::pb::store::v1::restore_request::Step;
 use leasehold_client::internal::check_one_database;
 use leasehold_client::{Error as RequestError, StoreClient, StoreStatus};
-use leasehold_clock::first_token_now;
 use serde::Serialize;
 
 use crate::error::Error;
 use crate::handle::Admin;
 use crate::store::call_any_store;
+use crate::token_lead::{TokenLead, wait_for_clock};
 use crate::witness::Replaces;
 
 /// How often a step is sent while its outcome is unknown.
@@ -103,10 +103,14 @@ impl Admin {
         for (owner, highest) in [("backup", backup.last_known_token()), ("store's floor", of_store)]
         {
             if highest >= next_token && !is_mistyped {
-                // Tokens grow more slowly than the first token of a new cluster.
-                let remedy = match (Some(next_token)..Some(highest)).contains(&first_token_now()) {
-                    true => "That is too large for a real token, so pass --mistyped".to_owned(),
-                    false => format!(
+                let remedy = match TokenLead::of(highest, next_token) {
+                    TokenLead::Brief { seconds } => {
+                        format!("If both are right, {}", wait_for_clock(seconds))
+                    }
+                    TokenLead::Impossible => {
+                        "That is too large for a real token, so pass --mistyped".to_owned()
+                    }
+                    TokenLead::Unexplained => format!(
                         "If the cluster was lost or rolled back, run `leasehold cluster restore` \
                          with `--above {highest}` first. If no cluster has issued {highest}, pass \
                          --mistyped"

@@ -17,6 +17,7 @@ use crate::error::Error;
 use crate::handle::Admin;
 use crate::live_leases::{LiveLeases, OldestLease};
 use crate::membership::ClusterMembers;
+use crate::token_lead::{TokenLead, wait_for_clock};
 use crate::witness::Replaces;
 
 /// The result of [`Admin::reset_mark`].
@@ -161,6 +162,13 @@ impl Admin {
         let (first_token, highest) =
             (admin.any_node_info().await?.first_token, status.last_known_token());
         if highest >= next_token && !is_mistyped {
+            if let TokenLead::Brief { seconds } = TokenLead::of(highest, next_token) {
+                return Err(Error::Usage(format!(
+                    "the store has seen token {highest}, which cluster {cluster_id} has not \
+                     reached; {}",
+                    wait_for_clock(seconds)
+                )));
+            }
             return Err(Error::Usage(format!(
                 "the store has seen token {highest}, so it would refuse the next token of cluster \
                  {cluster_id} ({next_token}). Create a new cluster with `--above {highest}`. If \

@@ -264,7 +264,7 @@ pub struct BackupRequest {
 pub struct BackupResponse {
     #[prost(string, tag = "1")]
     pub cluster_id: ::prost::alloc::string::String,
-    /// Every token issued so far is smaller.
+    /// Every token issued so far is smaller. Unless the request is `local`, the cluster first advances it to the current time.
     #[prost(uint64, tag = "2")]
     pub next_token: u64,
     /// All settings, with names and values as in the section \[cluster\] of the config.
@@ -279,8 +279,8 @@ pub struct BackupResponse {
     /// The claims with the longest ttls, the longest first.
     #[prost(message, repeated, tag = "5")]
     pub longest: ::prost::alloc::vec::Vec<LongLease>,
-    /// How many tokens were skipped since the last grant. A new leader skips to the token of the current time. So the cluster has
-    /// granted nothing if `next_token` minus this number is its first token.
+    /// How many tokens were skipped since the last grant. The leader keeps the next token close to the token of the current
+    /// time. So the cluster has granted nothing if `next_token` minus this number is its first token.
     #[prost(uint64, tag = "6")]
     pub skipped_tokens: u64,
 }

@@ -36,7 +36,7 @@ pub struct StatusResponse {
     /// Number of claims in the state on this node: waiting, held or in lock-delay.
     #[prost(uint64, tag = "11")]
     pub claims: u64,
-    /// The largest fencing token that has been issued or skipped, as far as this node knows. A new leader skips tokens.
+    /// The largest fencing token that has been issued or skipped, as far as this node knows. Tokens follow the clock, so most are skipped.
     #[prost(uint64, tag = "12")]
     pub last_token: u64,
     /// How many times this node has been started.

@@ -43,7 +43,7 @@ pub struct PeerInfo {
     /// The newest data version that the node can read. A leader writes a new version only when every member can read it.
     #[prost(uint32, tag = "11")]
     pub data_version: u32,
-    /// The token of the time on the node's wall clock. A new leader skips to a token that a majority has reported.
+    /// The token of the time on the node's wall clock. The leader raises the next token to one that a majority has reported.
     #[prost(uint64, tag = "12")]
     pub time_token: u64,
 }

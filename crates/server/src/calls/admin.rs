@@ -232,7 +232,7 @@ impl Call for pb::BackupRequest {
             let state = if self.local {
                 pipeline.node.state_at_end_of_log().await?.freeze()
             } else {
-                pipeline.node.barrier().await?;
+                advance_next_token(pipeline, &context).await?;
                 pipeline.node.query(LeaseState::freeze).await?
             };
             let cluster_id = pipeline.cluster_id();
@@ -240,9 +240,22 @@ impl Call for pb::BackupRequest {
             // because it continues when the call is cancelled.
             let read = move || (backup_to_wire(cluster_id, &state), permit).0;
             let read = tokio::task::spawn_blocking(read).await;
-            read.map_err(|error| Fault::OutcomeUnknown { why: error.to_string() })
+            read.map_err(|error| Fault::OutcomeUnknown { why: error.to_string() }.into())
         };
-        Ok(AuditGuard::begin(&context, "takes a backup of the cluster", "", "").run(backup).await?)
+        AuditGuard::begin(&context, "takes a backup of the cluster", "", "").run(backup).await
+    }
+}
+
+/// Advances the next token to the current time, and waits until this node has applied that. The
+/// next token of an idle cluster is old, so a store's tokens would seem to be ahead of it.
+async fn advance_next_token(pipeline: &Pipeline, context: &Context) -> Result<(), Problem> {
+    match pipeline.commit(context, Command::Pulse).await {
+        Ok(_) => Ok(pipeline.node.barrier().await?),
+        // The caller need not know the outcome, because a second pulse does no harm.
+        Err(Problem::Fault(Fault::OutcomeUnknown { .. })) => {
+            Err(Fault::NoLeader { leader_address: None }.into())
+        }
+        Err(problem) => Err(problem),
     }
 }
 

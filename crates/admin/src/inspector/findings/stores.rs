@@ -1,7 +1,6 @@
 //! Checks that the stores can write, belong to this cluster, and can ask it about tokens.
 
 use leasehold_client::StoreStatus;
-use leasehold_clock::first_token_now;
 use leasehold_types::{
     StoreRefusal, UNBOUND_CAUSE, UNBOUND_REMEDY, UNFINISHED_RESTORE_REMEDY, command_line,
 };
@@ -9,6 +8,10 @@ use leasehold_types::{
 use super::Severity::{Degraded, Down, Warning};
 use super::{Checks, group_by_value};
 use crate::inspector::survey::Server;
+use crate::token_lead::{TokenLead, wait_for_clock};
+
+/// A leader advances its tokens about once a second, so a shorter lead is about to end.
+const PENDING_ADVANCE_SECONDS: u64 = 2;
 
 impl Checks<'_> {
     pub(super) fn check_stores(&mut self, pinned: &str) {
@@ -62,7 +65,10 @@ impl Checks<'_> {
                         remedy,
                     )
                 }
-                Ok(it) if last_token.is_some_and(|last| it.last_known_token() > last) => {
+                Ok(it)
+                    if let Some(last_token) = last_token
+                        && is_ahead(it.last_known_token(), last_token) =>
+                {
                     let token = it.last_known_token();
                     let remedy = self.remedy_for_unknown_token(it, last_token);
                     let problem =
@@ -100,11 +106,11 @@ impl Checks<'_> {
         }
     }
 
-    fn remedy_for_unknown_token(&self, store: &StoreStatus, last_token: Option<u64>) -> String {
+    fn remedy_for_unknown_token(&self, store: &StoreStatus, last_token: u64) -> String {
         let token = store.last_known_token();
         // The floors come first, because no mark can be reset to a token below them.
         let floor = store.highest_floor();
-        let reset = match Some(floor.saturating_sub(1)) > last_token {
+        let reset = match floor.saturating_sub(1) > last_token {
             true => "run `leasehold data lower-floor --mistyped`. If the store's config sets this \
                      floor, first correct it, and restart the store"
                 .to_owned(),
@@ -113,16 +119,24 @@ impl Checks<'_> {
                  store's log for a refused request with mark={token}"
             ),
         };
-        // A real token never exceeds `first_token_now()`, because the first token is derived from
-        // the wall clock, and tokens grow more slowly than that clock value.
-        if (last_token..Some(token)).contains(&first_token_now()) {
-            return format!("it is too large for a real token, so {reset}");
+        match TokenLead::of(token, last_token) {
+            TokenLead::Brief { seconds } => wait_for_clock(seconds),
+            TokenLead::Impossible => format!("it is too large for a real token, so {reset}"),
+            TokenLead::Unexplained => format!(
+                "the nodes may have been rolled back to disk snapshots, and would grant tokens \
+                 twice. To recover, {}. Exception: if you are sure that the token was forged or \
+                 mistyped, {reset}",
+                self.rebuild_instructions(&format!(" --above {token}"))
+            ),
         }
-        format!(
-            "the nodes may have been rolled back to disk snapshots, and would grant tokens twice. \
-             To recover, {}. Exception: if you are sure that the token was forged or mistyped, \
-             {reset}",
-            self.rebuild_instructions(&format!(" --above {token}"))
-        )
     }
+}
+
+/// Whether `token` is above the cluster's tokens, even after the pending advance.
+fn is_ahead(token: u64, last_token: u64) -> bool {
+    token > last_token
+        && !matches!(
+            TokenLead::of(token, last_token),
+            TokenLead::Brief { seconds: ..=PENDING_ADVANCE_SECONDS }
+        )
 }
