@@ -11,10 +11,11 @@ from contextlib import suppress
 from functools import cache
 from typing import Any
 
-from sqlalchemy import Connection, Engine, MetaData, Table, TextClause, Transaction, event, inspect, select, text, update
+from sqlalchemy import Connection, Engine, MetaData, Table, TextClause, Transaction, event, select, text, update
 from sqlalchemy.orm import Session, scoped_session
 from sqlalchemy.orm.session import _sessions
 
+from . import _sqlalchemy_objects as _objects
 from ._drivers import autocommit_error, check_postgresql
 from ._native import Fence
 
@@ -74,14 +75,14 @@ def _fence(connection: Connection, sessions: list[Session], argument: str) -> ob
     fences = _open_fences(connection)
     leases = {(lease["resource"], lease["token"]) for lease in json.loads(argument)} - fences.keys()
     stale_sessions = sessions if leases else []
-    if any(map(_has_stale_changes, stale_sessions)):
-        raise ValueError(
-            "connection: got a session with modified or deleted objects, whose changes may rest on a stale read, expected one "
-            "without: call `fence` before you change objects, or commit unrelated changes first"
-        )
+    for session in stale_sessions:
+        _objects.reject_pending_changes(session)
+        # What the session has flushed under an earlier fence is safe.
+        if not any(map(_open_fences, _connections_of(session))):
+            _objects.reject_flushed_changes(session, connection)
     result = _execute(connection, Fence.FENCE, argument)
     for session in stale_sessions:
-        session.expire_all()
+        _objects.expire(session)
     transaction = connection.get_nested_transaction() or connection.get_transaction()
     assert transaction is not None
     _fences[connection] = fences | dict.fromkeys(leases, weakref.ref(transaction))
@@ -91,26 +92,6 @@ def _fence(connection: Connection, sessions: list[Session], argument: str) -> ob
 def _open_fences(connection: Connection) -> dict[tuple[str, int], weakref.ref[Transaction]]:
     fences = _fences.get(connection, {}).items()
     return {lease: reference for lease, reference in fences if (transaction := reference()) and transaction.is_active}
-
-
-def _has_stale_changes(session: Session) -> bool:
-    if session.deleted or any(_is_changed(session, instance) for instance in session.dirty):
-        return True
-    if any(map(_open_fences, _connections_of(session))):
-        return False
-    # Any query can have flushed such changes. No public attribute lists the flushed objects.
-    transaction = session.get_nested_transaction() or session.get_transaction()
-    while transaction is not None:
-        if any(state not in transaction._new for state in [*transaction._dirty, *transaction._deleted]):
-            return True
-        transaction = transaction.parent
-    return False
-
-
-def _is_changed(session: Session, instance: object) -> bool:
-    """False if the object is dirty only because a new object refers to it. Assigning the cached value again is a change."""
-    state: Any = inspect(instance)
-    return session.is_modified(instance) or not state.unmodified.issuperset(state.mapper.column_attrs.keys())
 
 
 def _connections_of(session: Session) -> set[Connection]:
@@ -159,6 +140,7 @@ def _confine(session: Session, connection: Connection) -> None:
     if confinement is None:
         confinement = session.info[_Confinement] = _Confinement()
         event.listen(session, "after_begin", confinement.on_begin)
+        _objects.guard_detached_objects(session, confinement.is_fenced)
     confinement.allow(connection)
     for other in _connections_of(session) - {connection}:
         confinement.watch(other)
@@ -173,8 +155,11 @@ class _Confinement:
     def allow(self, connection: Connection) -> None:
         self._transactions.add(connection.get_transaction() or connection.begin())
 
+    def is_fenced(self) -> bool:
+        return bool(self._fenced_connections())
+
     def on_begin(self, session: Session, transaction: object, connection: Connection) -> None:
-        if self._fenced_connections():
+        if self.is_fenced():
             self.watch(connection)
 
     def watch(self, connection: Connection) -> None:

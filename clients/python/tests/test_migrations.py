@@ -204,7 +204,8 @@ def test_alembic_installs_the_fence_and_updates_a_protected_table(server, direct
     project.python("-m", "alembic", "init", "alembic")
     replace("alembic.ini", "driver://user:pass@localhost/dbname", "postgresql+psycopg://")
     replace("alembic/env.py", "context.configure(", f"context.configure(transaction_per_migration={per_migration},")
-    replace("alembic/script.py.mako", "    ${upgrades if", f"    {block(GUIDE, 'set local leasehold.maintenance')}    ${{upgrades if")
+    for steps in ("    ${upgrades if", "    ${downgrades if"):
+        replace("alembic/script.py.mako", steps, f"    {block(GUIDE, 'set local leasehold.maintenance')}{steps}")
     accounts = """
         from alembic import op
         revision, down_revision = "accounts", None
@@ -223,3 +224,12 @@ def test_alembic_installs_the_fence_and_updates_a_protected_table(server, direct
         project.python("-m", "alembic", "upgrade", "head")
     assert project.sql("select balance from accounts") == [(2,)]
     project.assert_protected("accounts")
+    project.python("-m", "alembic", "downgrade", "accounts")
+    project.sql("delete from accounts")
+
+
+def test_the_guides_django_migration_can_be_rolled_back(django):
+    django.manage("migrate")
+    django.assert_protected("bank_account")
+    django.manage("migrate", "bank", "0001")
+    assert django.sql("insert into bank_account values (1, 0) returning id") == [(1,)]

@@ -14,7 +14,11 @@ from sqlalchemy.ext.horizontal_shard import ShardedSession
 from sqlalchemy.orm import Mapped, Session, mapped_column, relationship, scoped_session
 from test_postgresql import Account, Base, balance, wait_for_an_aborted_transaction, with_connections
 
-STALE, SPLIT, UNFENCED = "^connection: .*modified or deleted", "^connection: .*different engines", "^connection: .*another connection"
+STALE, SPLIT, UNFENCED = (
+    "^connection: the session has .* a read without the fence",
+    "^connection: .*different engines",
+    "^connection: .*another connection",
+)
 
 
 class Visit(Base):
@@ -134,10 +138,9 @@ def test_other_sessions_keep_their_objects_while_threads_open_more(engine, sessi
     [
         lambda _, account: setattr(account, "balance", 1),
         lambda _, account: setattr(account, "balance", 0),
-        lambda _, account: account.visits.append(Visit()),
         Session.delete,
     ],
-    ids=["modified", "assigned its cached value", "collection", "deleted"],
+    ids=["modified", "assigned its cached value", "deleted"],
 )
 def test_a_session_with_changes_is_rejected_and_its_transaction_aborted(database, session, lease, argument, change):
     change(session, session.get_one(Account, 7))
@@ -159,15 +162,74 @@ def test_a_change_that_was_flushed_automatically_is_rejected_too(database, sessi
 
 
 @pytest.mark.parametrize("is_flushed", [False, True])
-def test_an_added_object_is_allowed(database, session, lease, is_flushed):
+@pytest.mark.parametrize(
+    "add",
+    [
+        lambda session, _: session.add(Visit(id=7)),
+        lambda session, account: session.add(Visit(account=account)),
+        lambda _, account: account.visits.append(Visit()),
+    ],
+    ids=["by key", "by reference", "by collection"],
+)
+def test_an_added_object_is_allowed_and_its_parent_is_loaded_again(database, session, lease, add, is_flushed):
     account = session.get_one(Account, 7)
-    visit = Visit(id=7) if is_flushed else Visit(account=account)
-    session.add(visit)
+    add(session, account)
     if is_flushed:
         session.flush()
+    pay_elsewhere(database)
+    lease.fence(session)
+    account.balance += 1
+    session.commit()
+    assert (visits(database), balance(database)) == (1, 11)
+
+
+def detached_account(engine):
+    """As the current user of a request, or an entry of a cache."""
+    with Session(engine) as other:
+        return other.get_one(Account, 7)
+
+
+each_arrival = pytest.mark.parametrize(
+    "attach",
+    [
+        Session.add,
+        lambda session, account: session.add(Visit(account=account)),
+        Session.merge,
+        lambda session, account: session.merge(account, load=False),
+    ],
+    ids=["add", "cascade", "merge", "merge without a load"],
+)
+
+
+@each_arrival
+def test_an_object_of_another_session_that_arrives_after_the_fence_is_loaded_again(database, engine, session, lease, attach):
+    account = detached_account(engine)
+    pay_elsewhere(database)
+    lease.fence(session)
+    attached = attach(session, account)
+    session.get_one(Account, 7).balance += 1
+    session.commit()
+    assert balance(database) == 11, attached
+
+
+@each_arrival
+def test_a_changed_object_of_another_session_is_rejected_and_never_written(database, engine, session, lease, attach):
+    account = detached_account(engine)
+    account.balance += 1
+    pay_elsewhere(database)
+    lease.fence(session)
+    with pytest.raises(ValueError, match=STALE):
+        attach(session, account)
+    session.commit()
+    assert balance(database) == 10
+
+
+def test_outside_of_a_fenced_transaction_a_session_merges_as_usual(database, engine, session, lease):
     lease.fence(session)
     session.commit()
-    assert visits(database) == 1
+    account = detached_account(engine)
+    account.balance = 5
+    assert session.merge(account).balance == 5
 
 
 def test_the_same_lease_can_be_fenced_again_in_its_transaction(database, session, lease):
