@@ -86,7 +86,8 @@ begin
   if found then
     raise exception '% belongs to the role %, but the fence may use only objects of % or of a superuser',
       foreign_object.name, foreign_object.rolname, current_user
-      using errcode = 'insufficient_privilege', hint = 'If that role has installed the fence, log in as that role. Otherwise drop the object.';
+      using errcode = 'insufficient_privilege',
+            hint = 'If that role has installed the fence, log in as that role, or set PGOPTIONS to -c role=NAME. Otherwise drop the object.';
   end if;
 end;
 

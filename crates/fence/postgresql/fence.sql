@@ -123,7 +123,10 @@ begin
   select m.token, m.sequence into strict mark_token, mark_sequence from leasehold.mark as m where m.resource = fence.resource;
   if token < mark_token then
     raise exception 'stale fencing token % of % (highest seen: %) [leasehold LH001 token=% limit=%]',
-      token, resource, mark_token, token, mark_token using errcode = 'LH001', hint = 'The lease was lost. Roll back, and acquire a new one.';
+      token, resource, mark_token, token, mark_token using errcode = 'LH001', hint = case
+        when date_part('epoch', clock_timestamp()) + 60 between token >> 20 and mark_token >> 20
+        then 'The highest token is ahead of the clock. If it was mistyped, run `leasehold data reset-mark RESOURCE --database URL`.'
+        else 'The lease was lost. Roll back, and acquire a new one.' end;
   elsif sequence < mark_sequence then
     raise exception 'write % under token % of % is old: write % was committed since', sequence, token, resource, mark_sequence
       using errcode = 'LH002', hint = 'Roll back. Number the writes under a token in their order.';

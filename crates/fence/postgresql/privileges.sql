@@ -37,8 +37,9 @@ grant execute on function leasehold.fence_leases, leasehold.fence_shared_lease, 
 -- pg_dump fails unless it can read every table. So all roles may read the schema, which has only names and tokens, until a store
 -- keeps data in it.
 grant usage on schema leasehold to public;
-if is_new or not is_up_to_date then
-  grant select on all sequences in schema leasehold to public;
+grant select on all sequences in schema leasehold to public;
+if not exists (select from leasehold.value) then
   grant select on all tables in schema leasehold to public;
+else
+  perform leasehold.restrict_reads();
 end if;
-perform leasehold.restrict_reads() where has_table_privilege('public', 'leasehold.value', 'select') and exists (select from leasehold.value);

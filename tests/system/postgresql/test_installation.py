@@ -3,6 +3,7 @@
 import os
 import re
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import psycopg
 import pytest
@@ -98,21 +99,25 @@ def test_in_a_database_without_private_tables_only_its_owner_can_read_the_values
 
 
 def test_the_commands_of_the_guide_fix_data_refresh_staging_and_uninstall(server):
-    server.sql("create database staging owner app", "set role app; create table accounts as select -1 as balance")
+    server.sql("create role stage login", "create database staging owner stage", "set role app; create table accounts as select -1 as balance")
     install(server.url())
     server.sql(*recipe_statements())
+    server.fence("r", 10)
     psql = lambda marker, url: run(server.programs / "psql", "--set=ON_ERROR_STOP=1", url, input=block("postgresql.md", marker, "sql"))
     psql("-- fix.sql", server.url("app"))
 
-    staging = server.url("app", database="staging")
-    variables = os.environ | {"PRODUCTION_URL": server.url("app"), "STAGING_URL": staging, "PATH": f"{server.programs}:{os.environ['PATH']}"}
-    for token in 10, 20:
-        server.fence("r", token)
-        run("bash", "-o", "pipefail", "-c", block("postgresql.md", "# refresh.sh"), env=variables)
-        with psycopg.connect(staging, autocommit=True) as copy:
-            assert copy.execute("table accounts").fetchall() == [(0,)]
-            refused("LH001", lambda: fence(copy, "r", token - 1))
-            assert fence(copy, "r", token + 1)
+    staging = server.url("stage", database="staging")
+    path = f"{server.programs}:{Path(LEASEHOLD).parent}:{os.environ['PATH']}"
+    variables = os.environ | {"PRODUCTION_URL": server.url("app"), "STAGING_URL": staging, "PATH": path}
+    shell = lambda marker: run("bash", "-eo", "pipefail", "-c", block("postgresql.md", marker), env=variables)
+    shell("# refresh.sh")
+    with psycopg.connect(staging, autocommit=True) as owner, psycopg.connect(server.url("app", database="staging"), autocommit=True) as app:
+        refused("LH001", lambda: fence(app, "r", 9))
+        assert fence(app, "r", 11)
+        run(server.programs / "pg_dump", "--schema=leasehold", server.url("backup", database="staging"))
+        owner.execute("set leasehold.maintenance = on; update accounts set balance = 5; truncate orders")
+        shell("# reload.sh")
+        assert owner.execute("select balance from accounts order by 1").fetchall() == [(0,), (5,)]
 
     psql("drop schema", server.url())
     server.sql("set role app", "delete from accounts")

@@ -118,7 +118,10 @@ def test_a_token_from_the_future_is_rejected_unless_the_floor_shows_that_the_clu
     now = token_in(hours=0)
     for mistyped in 10 * now, token_in(hours=25), 2**63 - 1:
         assert "raise_floor" in refused("LH008", lambda: database.fence("r", mistyped))
-    assert database.fence("r", now) and database.fence("r", token_in(hours=23))
+    assert database.fence("r", now)
+    assert "reset-mark" not in refused("LH001", lambda: database.fence("r", now - 1))
+    assert database.fence("r", token_in(hours=23))
+    assert "reset-mark" in refused("LH001", lambda: database.fence("r", now))
     database.sql(f"select leasehold.raise_floor({2 * now})")
     assert database.fence("r", 2 * now + 1)
     refused("LH008", lambda: database.fence("r", 20 * now))
