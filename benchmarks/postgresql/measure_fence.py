@@ -22,7 +22,7 @@ LEASE = """'[{"resource": "account/' || :name || '", "token": """ + f"""{TOKEN},
 VARIANTS = {
     "no fence": ("plain", ""),
     "`leasehold.fence`": ("fenced", f"select leasehold.fence('account/' || :name, {TOKEN});"),
-    "`lease.fence`": ("fenced", f"select leasehold.fence_leases({LEASE});"),
+    "`lease.fence`": ("fenced", f"select coalesce(leasehold.fence_leases({LEASE}), '[]');"),
 }
 
 
