@@ -56,20 +56,18 @@ def test_with_immediate_constraints_a_prune_still_waits_for_the_commit(database,
 
 @pytest.mark.parametrize("others_begin", ["before the fence", "after the fence"])
 def test_a_prune_makes_no_serializable_transaction_abort(database, others_begin):
-    """A read of the marks would put the pruner between a reader of its write and the writer of a new mark."""
-    pruner, reader, writer = connections = [database.connect("app") for _ in range(3)]
+    """PostgreSQL aborts a transaction that has read outdated rows if another one reads past its own write. A prune would read past its mark."""
+    writer, pruner, victim = connections = [database.connect("app") for _ in range(3)]
     for connection in connections:
         connection.isolation_level = psycopg.IsolationLevel.SERIALIZABLE
-    pruner.execute("select")
     if others_begin == "after the fence":
         fence_and_prune(pruner)
-    reader.execute("table plain")
-    writer.execute("select leasehold.fence('order/new', 1001)")
+    victim.execute("select leasehold.fence('order/new', 1001); table plain")
+    writer.execute("update plain set n = 1")
     writer.commit()
     if others_begin == "before the fence":
         fence_and_prune(pruner)
-    pruner.execute("update plain set n = 1")
     for connection in connections:
         connection.commit()
         connection.close()
-    assert database.sql("table plain") == [(1,)]
+    assert marks(database) == 12
