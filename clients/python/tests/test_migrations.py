@@ -68,14 +68,14 @@ def django(server, directory):
     project.write_model("null=True")
     project.manage("makemigrations", "bank")
     project.write("bank/migrations/fence.sql", run(LEASEHOLD, "data", "install-sql"))
-    project.copy("bank/migrations/0002_fence.py")
+    project.copy("./bank/migrations/0002_fence.py")
     project.write("bank/fixtures/accounts.json", '[{"model": "bank.account", "pk": 1, "fields": {"balance": null}}]')
     return project
 
 
 def test_djangos_tests_are_set_up_and_cleaned_up_but_their_bodies_need_a_fence(django):
     django.copy("payments.py")
-    django.copy("bank/tests.py")
+    django.copy("./bank/tests.py")
     more = """
         from django.db import DatabaseError
         from django.test import TestCase
@@ -214,7 +214,7 @@ def test_alembic_installs_the_fence_and_updates_a_protected_table(server, direct
     """
     project.write("alembic/versions/accounts.py", accounts)
     project.write("alembic/versions/fence.sql", run(LEASEHOLD, "data", "install-sql"))
-    project.write("alembic/versions/fence.py", block(GUIDE, "# versions/fence.py"))
+    project.write("alembic/versions/fence.py", block(GUIDE, "# ./versions/fence.py"))
     for name in ("first", "second"):
         project.python("-m", "alembic", "revision", "--rev-id", name, "--message", "pay")
         replace(f"alembic/versions/{name}_pay.py", "    pass\n", '    op.execute("update accounts set balance = balance + 1")\n')
