@@ -171,7 +171,8 @@ fn install_sql_says_that_nothing_was_changed_only_if_psql_shows_it() {
             stderr(&output).contains(printed) && !stderr(&output).contains("secret"),
             "{output:?}"
         );
-        assert!(!sql.is_empty() && std::fs::read(directory.path().join("input")).unwrap() == sql);
+        let input = std::fs::read_to_string(directory.path().join("input")).unwrap();
+        assert!(!sql.is_empty() && input.contains(str::from_utf8(&sql).unwrap()));
     }
 }
 

@@ -16,10 +16,10 @@ create table if not exists leasehold.mark (
 -- no-op `alter table` blocks all transactions.
 do $$ begin
   if not exists (select from pg_attribute where attrelid = 'leasehold.mark'::regclass and attname = 'answer') then
-    alter table leasehold.mark
+    execute format('alter table leasehold.mark
       add column store_sequence bigint not null default 0,
       add column revision bigint not null default 0,
-      add column answer bytea not null default decode('00', 'hex');
+      add column answer bytea not null default %L', decode('00', 'hex'));
   end if;
 end $$;
 

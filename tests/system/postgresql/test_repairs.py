@@ -186,7 +186,6 @@ def test_a_floor_that_a_truncate_has_taken_from_a_prefix_can_be_lowered(primary,
     refused("LH008", lambda: primary.fence("r", wrong))
 
 
-@pytest.mark.safety
 def test_a_running_store_follows_the_repairs_of_its_database(primary, cluster):
     with replicas(cluster, primary.url("store"), settings=[UNREPLICATED]) as [replica]:
         store, old, wrong = replica.stub(), cluster.acquire("r"), token_in(1)

@@ -124,7 +124,6 @@ def test_a_lowered_floor_arrives(publisher, cluster, schema):
     refused("LH008", lambda: subscriber.fence("b", wrong))
 
 
-@pytest.mark.safety
 def test_the_floors_of_a_store_arrive_and_the_store_moves_with_them(directory, publisher, cluster):
     embedded = start_embedded(cluster)
     cluster.run("--store", embedded.address, "data", "put", "r", "log", "restored", "--token", cluster.acquire("r"))
