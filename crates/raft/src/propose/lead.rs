@@ -101,7 +101,8 @@ impl<RT: AsyncRuntime> Proposer<RT> {
     /// report the clocks. A report is never extrapolated: the drift of the monotonic clock could put
     /// the tokens ahead of the time, and a replacement cluster would then issue smaller ones.
     fn time_token_of_majority(&self) -> Option<FencingToken> {
-        let (metrics, own) = (self.replica.raft.metrics(), self.clock.time_token());
+        let own = self.clock.time_token();
+        let metrics = self.replica.raft.metrics();
         let metrics = metrics.borrow_watched();
         let members = metrics.membership_config.membership();
         let token_of =

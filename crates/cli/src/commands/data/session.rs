@@ -108,7 +108,8 @@ impl Session {
              select to_json(answer) from ({query}) as answer;\n",
             self.lock_timeout_ms
         );
-        let (input, mut line) = (self.psql.stdin.as_mut().expect("it is a pipe"), String::new());
+        let input = self.psql.stdin.as_mut().expect("it is a pipe");
+        let mut line = String::new();
         if input.write_all(script.as_bytes()).is_err() || self.answers.read_line(&mut line)? == 0 {
             // psql has exited, and has printed the cause.
             self.psql.wait()?;
